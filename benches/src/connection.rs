@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairn_client::dial::{Dialer, Stream};
 use cairn_client::proto::etcdserverpb::RangeRequest;
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
-use cairn_net::connection_threads::ConnectionThreads;
+use cairn_net::listener::threads::ConnectionThreads;
 use http::uri::{Authority, InvalidUri, Scheme};
 use http::{HeaderValue, Request, Response, Uri};
 use hyper::body::Incoming;

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, Bytes};
-use cairn_net::http2::hpack::{Decoder, Field};
+use cairn_net::listener::http2::hpack::{Decoder, Field};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

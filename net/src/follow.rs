@@ -10,9 +10,9 @@ use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::admission::WatchStream;
+use crate::admit::WatchStream;
 use crate::convert;
-use crate::pass_on::Dispatcher;
+use crate::dispatch::Dispatcher;
 
 /// Follows a prefix on the local member, without permission checks. Returns when the receiver is dropped.
 pub fn member(

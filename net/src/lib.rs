@@ -1,55 +1,37 @@
 //! Cairn's network layer: everything between a member's sockets and its driver.
 //!
-//! This crate knows neither consensus nor storage. It talks to the server through a [`handle::Handle`] and
-//! [`peer::PeerEvents`]. The protobuf types, TLS and dialing come from `cairn_client`.
+//! This crate knows neither consensus nor storage. It talks to the server through a [`dispatch::handle::Handle`] and
+//! [`peer::PeerEvents`]. The protobuf types, the table of methods, TLS and dialing come from `cairn_client`.
 //!
-//! A client's request passes through these types:
+//! A [`listener::Listener`] accepts connections, and [`routes`] says what each port serves. A call to the v3 API then passes
+//! five stages, which [`api::Api`] runs in this order:
 //!
-//! 1. A [`listener::Listener`] accepts the connection, and serves gRPC and HTTP on one of the
-//!    [`connection_threads::ConnectionThreads`]. A [`fair::Source`] identifies the connection in all later
-//!    steps.
-//! 2. The [`routes::RouteTable`] decides which routes each port serves, and gives each route an
-//!    [`admission::Policy`].
-//! 3. [`admission::Admission`] applies the [`fair::RateLimits`], identifies the caller with the
-//!    [`auth::Authenticator`], and starts the [`audit`] record. It returns an [`admission::ClientHandle`].
-//! 4. A gRPC method in [`services`] or an HTTP handler in [`http`] converts the request ([`convert`]) and
-//!    submits it. [`services::Direct`] is the fast path for put, range, txn and delete.
-//! 5. The driver receives a [`handle::Call`] and returns a [`reply::Reply`]. A large response claims its memory
-//!    from the [`budget::Budget`], and a large range is streamed as [`row_frames::RowFrames`].
-//! 6. A slow or sampled call produces a [`call_report::Report`] for the log and the [`trace::Tracer`]. The
-//!    [`meter::Meter`] counts every request by its keys and its client.
+//! 1. [`wire`] turns gRPC, JSON or a WebSocket into a method and its messages.
+//! 2. [`admit`] checks the member's state and the rate limits, and identifies the caller.
+//! 3. [`service`] decodes the messages, and converts them to the core's requests.
+//! 4. [`dispatch`] submits each request to the local node or to a peer, or refers its client.
+//! 5. [`respond`] encodes the responses, holds their memory within a budget, and counts and logs the call.
 //!
-//! [`peer::Transport`] and [`peer::PeerService`] carry Raft messages and snapshots between members. [`panics`]
-//! confines a panic in a connection's task to that connection.
+//! The probes and the v2 API in [`http`] have their own formats, and use the same admission and dispatch. [`peer`] carries Raft's
+//! messages and snapshots between members.
 
-pub mod admission;
-pub mod audit;
-pub mod auth;
-pub mod budget;
-pub mod call_report;
+pub mod admit;
+pub mod api;
 mod clock;
-pub mod connection_threads;
 pub mod convert;
+pub mod dispatch;
 pub mod excerpt;
 pub mod fair;
 pub mod follow;
-mod framing;
-pub mod handle;
+mod head;
 pub mod http;
-pub mod http2;
 pub mod http_response;
 pub mod listener;
-pub mod meter;
 pub mod panics;
-pub mod pass_on;
 pub mod peer;
 mod refusals;
-pub mod reply;
+pub mod respond;
 pub mod routes;
-pub mod row_frames;
-pub mod services;
-pub mod stages;
-pub mod timeout;
-pub mod trace;
-mod views;
+pub mod service;
 mod wake_flag;
+pub mod wire;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use cairn_core::caller::Caller;
 use cairn_core::types::KeyRange;
-use cairn_net::audit::{Audit, Record};
+use cairn_net::respond::audit::{Audit, Record};
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 use serde_json::{Map, Value, json};
 

@@ -22,7 +22,7 @@ use cairn_core::node::condition::{Changeover, Limit};
 use cairn_core::types::MemberId;
 use cairn_datadir::snapshot::SnapshotStatus;
 use cairn_datadir::{backups, data_dir, export};
-use cairn_net::handle::{Handle, MemberStatus};
+use cairn_net::dispatch::handle::{Handle, MemberStatus};
 use futures::future::join_all;
 use serde_json::Value;
 use tokio::process::Command;

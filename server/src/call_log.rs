@@ -7,8 +7,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_net::call_report::Report;
-use cairn_net::services::{CallLog, WatchResponses};
+use cairn_client::method::Method;
+use cairn_net::respond::call_report::Report;
+use cairn_net::respond::{CallLog, WatchResponses};
 
 use crate::log::{SAMPLED, Sampler, timestamp};
 use crate::metrics::{Metrics, RequestStage};
@@ -47,7 +48,7 @@ impl CallLog for SlowCalls {
             ($level:ident) => {{
                 let contents = report.contents.as_ref();
                 // Like etcd, log -1 for methods whose counts and sizes are not recorded.
-                let is_kv = report.path.starts_with("/etcdserverpb.KV/") && !report.path.ends_with("/Compact");
+                let is_kv = matches!(report.method, Method::Range | Method::Put | Method::DeleteRange | Method::Txn);
                 let number = |number: Option<i64>| number.filter(|_| is_kv).unwrap_or(-1);
                 let bytes = |bytes: Option<usize>| number(bytes.map(|bytes| bytes as i64));
                 let breakdown = report.breakdown.as_ref();
@@ -59,7 +60,7 @@ impl CallLog for SlowCalls {
                         "start time" = timestamp(report.started),
                         "time spent" = format!("{:?}", report.took),
                         "remote" = report.address.map(|address| address.to_string()).unwrap_or_default(),
-                        "response type" = report.path,
+                        "response type" = report.method.row().path,
                         "request count" = number(contents.map(|contents| contents.request_count)),
                         "request size" = bytes(contents.map(|contents| contents.request_bytes)),
                         "response count" = number(contents.map(|contents| contents.response_count)),

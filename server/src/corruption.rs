@@ -17,7 +17,7 @@ use cairn_core::cluster::quorum;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::{Role, Status};
 use cairn_core::types::MemberId;
-use cairn_net::handle::Handle;
+use cairn_net::dispatch::handle::Handle;
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use cairn_net::budget::Budget;
 use cairn_net::listener::{ListenerOptions, Slots, WhenFull};
+use cairn_net::respond::budget::Budget;
 use cairn_net::routes::Port;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

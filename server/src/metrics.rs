@@ -4,7 +4,7 @@
 //! Metrics that etcd lacks are named `cairn_*`. A family is exported if Cairn measures it, or if its true
 //! value is zero (see `absent`). Go's `go_gc_*` and `go_memstats_*` are omitted.
 //!
-//! The driver records through the methods of [`Metrics`], the services through [`GrpcMetricsLayer`], and the
+//! The driver records through the methods of [`Metrics`], the services through [`Metrics::calls`], and the
 //! transport through [`PeerMetrics`]. [`Metrics::observe`] stores the status that the node publishes.
 //!
 //! The text is formatted here, because the usual crates rename etcd's metrics or add cost to the path of a request.
@@ -46,16 +46,15 @@ use std::time::Duration;
 use cairn_core::node::condition::Standing;
 use cairn_core::node::{AppliedOps, NodeEvent, Role, Status};
 use cairn_core::types::MemberId;
-use cairn_net::auth::Authenticator;
-use cairn_net::budget::Budget;
+use cairn_net::admit::auth::Authenticator;
 use cairn_net::fair::Counts;
 use cairn_net::http::probes::HealthCheck;
 use cairn_net::http::v2::KeysEvent;
-use cairn_net::services::WatchResponses;
-use cairn_net::trace::Tracer;
+use cairn_net::respond::WatchResponses;
+use cairn_net::respond::budget::Budget;
+use cairn_net::respond::trace::Tracer;
 use tokio::runtime::Handle;
 
-pub(crate) use grpc::GrpcMetricsLayer;
 pub(crate) use grpc_proxy::GrpcProxyMetrics;
 pub(crate) use peer::PeerMetrics;
 pub(crate) use proxy::ProxyMetrics;
@@ -66,7 +65,7 @@ pub(crate) use storage::LogTimes;
 use applies::ApplyMetrics;
 use archive::ArchiveMetrics;
 use backup::BackupMetrics;
-use cairn_net::services::CallMetrics;
+use cairn_net::respond::CallMetrics;
 use certificates::Certificates;
 use damage::DamageMetrics;
 use grpc::GrpcMetrics;
@@ -406,14 +405,9 @@ impl Metrics {
         &self.watch.lag
     }
 
-    /// Returns the gRPC metrics for calls on the direct path, which bypasses the tower layer.
+    /// Returns the metrics of gRPC calls.
     pub(crate) fn calls(&self) -> Arc<dyn CallMetrics> {
         self.grpc.clone()
-    }
-
-    /// Returns the tower layer that counts gRPC calls. It must be the outermost layer.
-    pub(crate) fn grpc_layer(&self) -> GrpcMetricsLayer {
-        GrpcMetricsLayer::new(self.grpc.clone())
     }
 
     /// Renders all metrics in Prometheus text format 0.0.4.

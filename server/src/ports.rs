@@ -9,24 +9,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::routing::get;
+use cairn_client::method::Method;
 use cairn_client::tls::Acceptor;
 use cairn_core::node::Status;
-use cairn_net::admission::{Admission, PassedCalls, Policy};
-use cairn_net::budget::Budget;
-use cairn_net::connection_threads::ConnectionThreads;
-use cairn_net::handle::Handle;
+use cairn_net::admit::{Admission, PassedCalls, Policy};
+use cairn_net::api::Api;
+use cairn_net::dispatch::Dispatcher;
+use cairn_net::dispatch::handle::Handle;
 use cairn_net::http::browsers::Browsers;
 use cairn_net::http::client_port::{self, ClientHttp, Scraper};
-use cairn_net::http::gateway;
 use cairn_net::http::importing;
 use cairn_net::http::peer_port;
 use cairn_net::http::v2::{MessageStats, V2Http};
 use cairn_net::http_response::{JSON, respond};
+use cairn_net::listener::threads::ConnectionThreads;
 use cairn_net::listener::{Door, Encryption, Listener, ListenerOptions, Serving, SocketOptions};
-use cairn_net::pass_on::Dispatcher;
 use cairn_net::peer::{LENDING_PATH, MESSAGES_PATH};
+use cairn_net::respond::budget::Budget;
 use cairn_net::routes::{Grpc, HttpRouter, Port as Kind, RouteTable};
-use cairn_net::services::{self, Direct, ServerInfo};
+use cairn_net::service::ServerInfo;
+use cairn_net::wire::gateway;
 use futures::future::join_all;
 use http::StatusCode;
 use tokio::runtime;
@@ -205,7 +207,7 @@ pub(crate) struct Listeners {
     security: Security,
     pings_min_time: Duration,
     /// The JSON gateway's request size limit, or `None` if the gateway is disabled.
-    gateway_bytes_max: Option<usize>,
+    has_gateway: bool,
     /// `--enable-pprof`.
     profiles: bool,
     browsers: Arc<Browsers>,
@@ -242,9 +244,7 @@ impl Listeners {
                 .then_some(config.grpc_keepalive_interval),
             keepalive_timeout: config.grpc_keepalive_timeout,
             security,
-            gateway_bytes_max: config
-                .enable_grpc_gateway
-                .then(|| usize::try_from(config.max_request_bytes).unwrap_or(usize::MAX)),
+            has_gateway: config.enable_grpc_gateway,
             pings_min_time: if chosen.is_zero() { PINGS_MIN_TIME } else { chosen },
             profiles: config.enable_pprof,
             browsers: browsers(config),
@@ -355,17 +355,8 @@ impl Listeners {
     /// Builds the routes of the client ports.
     fn client_routes(&self, client_services: &ClientServices) -> RouteTable {
         let admission = &client_services.http.admission;
-        let routes = client_services
-            .metrics
-            .grpc_layer()
-            .around(services::router(admission.clone(), client_services.info.clone()));
-        let gateway =
-            self.gateway_bytes_max.map(|max| gateway::router(routes.clone().into_axum_router(), max));
-        let direct = Some(Direct::new(
-            admission.clone(),
-            client_services.info.clone(),
-            client_services.metrics.calls(),
-        ));
+        let api = Api::new(admission.clone(), client_services.info.clone());
+        let gateway = self.has_gateway.then(|| gateway::router(api.clone()));
         let ui = client_services.ui.clone().filter(|_| gateway.is_some());
         let page = ui.is_some().then_some(ui::PATH);
         let mut table = client_port::routes(ClientHttp { gateway, page, ..client_services.http.clone() });
@@ -373,7 +364,11 @@ impl Listeners {
             ui.register(&mut table);
         }
         client_services.cluster.clone().register(&mut table);
-        table.grpc(services::METHODS.iter().copied(), Kind::GRPC, Grpc { routes, direct });
+        table.grpc(
+            Method::ALL.iter().map(|method| (method.row().path, method.row().policy)),
+            Kind::GRPC,
+            Grpc::Api(api),
+        );
         client_services.top.clone().register(&mut table);
         if self.profiles {
             profile::register(&mut table, Policy::Anybody);

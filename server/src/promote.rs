@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_core::api::Request;
 use cairn_core::error::Error;
 use cairn_core::types::MemberId;
-use cairn_net::handle::Handle;
+use cairn_net::dispatch::handle::Handle;
 use tokio::time::sleep;
 
 /// The delay between attempts.

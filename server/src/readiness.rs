@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use cairn_core::node::condition::Limit;
+use cairn_net::dispatch::handle::{MemberStatus, ServingPeer};
 use cairn_net::follow;
-use cairn_net::handle::{MemberStatus, ServingPeer};
 use tokio::sync::watch;
 use tokio::time::{Instant, Interval, interval_at, timeout_at};
 

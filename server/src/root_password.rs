@@ -9,7 +9,7 @@ use cairn_core::auth::ROOT;
 use cairn_core::error::Error;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::root_password::{self, Reset};
-use cairn_net::handle::Handle;
+use cairn_net::dispatch::handle::Handle;
 
 /// The delay between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

@@ -21,7 +21,7 @@ use cairn_core::error::{Error, Fatal};
 use cairn_core::export::Snapshot;
 use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, Parked, RangeOutcome, Selected, StoreView};
 use cairn_core::types::{KeyValue, Revision};
-use cairn_net::services::{Export, Views};
+use cairn_net::respond::views::{Export, Views};
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
 use crate::metrics::Metrics;

@@ -4,6 +4,7 @@
 //! logic, except for the accepting side of TLS, which shares its certificate handling with the connecting side.
 //!
 //! - [`proto`] has the generated messages and gRPC stubs. They decode through [`nesting`], which limits recursion.
+//! - [`method`] has one row for each method of the client port, with its [`policy`].
 //! - [`dial::Dialer`] opens TCP and Unix socket connections, with [`tls`] if the URL's scheme requires it.
 //! - [`Pool`] is the gRPC client: it adds failover, retries and login. Its module, [`pool`], states the retry rules.
 //! - [`error`] converts a gRPC status to a typed error and classifies it.
@@ -20,10 +21,12 @@ pub mod escape;
 pub mod follow;
 mod forward;
 pub mod http1;
+pub mod method;
 mod names;
 pub mod nesting;
 pub mod observed;
 pub mod peers;
+pub mod policy;
 pub mod pool;
 pub mod prefixed;
 pub mod proto;

@@ -9,10 +9,10 @@ use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::{Request, ResponseBody};
 use cairn_core::error::Error;
 use cairn_core::types::MemberId;
-use cairn_net::admission::Admission;
-use cairn_net::handle::Handle;
+use cairn_net::admit::Admission;
+use cairn_net::dispatch::handle::Handle;
 use cairn_net::http_response::{JSON, error, respond};
-use cairn_net::reply::Reply;
+use cairn_net::respond::reply::Reply;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use prost::Message as _;
 
@@ -131,7 +131,7 @@ async fn serve_as_member(handle: &Handle, request: Option<Request>) -> Response 
 
 /// Awaits `reply` only if this member leads.
 async fn serve(handle: &Handle, reply: impl Future<Output = Result<Reply, Error>>) -> Response {
-    let leads = |status: &cairn_net::handle::MemberStatus| {
+    let leads = |status: &cairn_net::dispatch::handle::MemberStatus| {
         status.is_in_transition && status.leader == status.member_id
     };
     if !leads(&handle.status().borrow()) {

@@ -10,7 +10,7 @@ use cairn_core::error::Error;
 use cairn_core::etcd_release::{EtcdOrigin, EtcdRelease};
 use cairn_core::types::{Index, Term};
 use cairn_core::wal::{EntryKind, LogEntry};
-use cairn_net::convert::{etcd_log, etcd_proposal};
+use cairn_net::peer::{etcd_log, etcd_proposal};
 use prost::Message as _;
 
 use crate::USES_V2;

@@ -23,7 +23,7 @@ use cairn_core::mvcc::StoreView;
 use cairn_core::node::EtcdMessage;
 use cairn_core::types::MemberId;
 use cairn_core::wal::Metadata;
-use cairn_net::admission::Admission;
+use cairn_net::admit::Admission;
 use cairn_net::http::ETCD_VERSION;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use prost::Message as _;

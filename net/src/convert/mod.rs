@@ -8,8 +8,6 @@
 
 mod auth;
 mod cluster;
-pub mod etcd_log;
-pub mod etcd_proposal;
 mod kv;
 mod lease;
 mod maintenance;

@@ -1,17 +1,14 @@
 //! Fairness between clients.
 //!
 //! Each call carries the connection that it came from ([`Source`]). This lets the member serve connections
-//! round-robin, and lets the listener pause a connection that has too many calls in flight. An operator can
-//! also limit the request rate of users and addresses ([`RateLimits`]). This module knows neither sockets nor
-//! the member.
+//! round-robin, and lets the listener pause a connection that has too many calls in flight. This module knows
+//! neither sockets nor the member.
 
-mod limits;
 mod source;
 pub mod thresholds;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub use limits::{RateLimits, Rates};
 pub(crate) use source::Unsent;
 pub use source::{InFlight, Source};
 

@@ -16,7 +16,7 @@ use super::browsers::{host_name, is_listed, request_host};
 use super::probes::{self, HealthCheck, Probes};
 use super::v2::{self, V2Http};
 use super::{log_level, version};
-use crate::admission::{Admission, Policy};
+use crate::admit::{Admission, Policy};
 use crate::http_response::{RESOURCE_POLICY, error, not_found, reject_method, respond};
 use crate::routes::{Encrypted, Port, RouteTable};
 
@@ -66,7 +66,7 @@ pub fn routes(state: ClientHttp) -> RouteTable {
     table.http("/config/local/log", Policy::Root, Port::HTTP, change_level);
     v2::register(&mut table, state.v2.clone());
     let gateway = any(gateway).with_state(Arc::new(state));
-    for path in super::gateway::paths() {
+    for path in crate::wire::gateway::paths() {
         table.http(&path, Policy::Forwarded, Port::HTTP, gateway.clone());
     }
     table

@@ -6,7 +6,7 @@ use axum::routing::{MethodRouter, any};
 use http::StatusCode;
 use serde_json::json;
 
-use crate::admission::Policy;
+use crate::admit::Policy;
 use crate::http_response::{JSON, TEXT, plain_text, respond};
 use crate::routes::{Port, RouteTable};
 

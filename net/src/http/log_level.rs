@@ -6,7 +6,7 @@ use axum::response::Response;
 use http::StatusCode;
 use serde::Deserialize;
 
-use crate::admission::ClientHandle;
+use crate::admit::ClientHandle;
 use crate::http_response::{JSON, reject_method, respond};
 
 const BODY_BYTES_MAX: usize = 1 << 16;

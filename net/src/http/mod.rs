@@ -1,19 +1,16 @@
 //! The HTTP APIs that are served next to gRPC.
 //!
-//! - [`client_port`]: version and metrics, and the registration of the probes and the two APIs below.
+//! - [`client_port`]: version and metrics, and the registration of the probes, the JSON gateway and the v2 API.
 //! - [`probes`]: `/health`, `/livez` and `/readyz`.
 //! - [`importing`]: those probes while a takeover imports etcd's files.
-//! - [`gateway`]: the JSON gateway to the v3 API.
 //! - [`v2`]: the v2 API.
 //! - [`peer_port`]: the member list for joining members.
 //! - [`browsers`]: the web pages that may use any of these.
 //!
 //! Responses match etcd's byte for byte, because existing tools parse them.
 
-mod body;
 pub mod browsers;
 pub mod client_port;
-pub mod gateway;
 pub mod importing;
 mod log_level;
 pub mod peer_port;

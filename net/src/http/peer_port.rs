@@ -15,8 +15,8 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use tokio::sync::watch;
 
 use super::{NO_STATE, version};
-use crate::admission::Policy;
-use crate::handle::MemberStatus;
+use crate::admit::Policy;
+use crate::dispatch::handle::MemberStatus;
 use crate::http_response::{JSON, error, reject_method, respond};
 use crate::routes::{Port, RouteTable};
 

@@ -18,8 +18,8 @@ use cairn_core::referral::ALTERNATIVE_HEADER;
 use http::{HeaderMap, Method, StatusCode};
 use tokio::time::{Instant, timeout_at};
 
-use crate::admission::{Admission, Policy};
-use crate::handle::MemberStatus;
+use crate::admit::{Admission, Policy};
+use crate::dispatch::handle::MemberStatus;
 use crate::http_response::{TEXT, not_found, plain_text, reject_method, respond};
 use crate::routes::{Port, RouteTable};
 

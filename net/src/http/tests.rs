@@ -17,11 +17,11 @@ use tower::ServiceExt;
 
 use super::client_port::ClientHttp;
 use super::v2::{MessageStats, V2Http};
-use crate::admission::Admission;
-use crate::auth::{AuthOptions, Authenticator};
-use crate::handle::{Call, Handle, MemberStatus};
+use crate::admit::Admission;
+use crate::admit::auth::{AuthOptions, Authenticator};
+use crate::dispatch::handle::{Call, Handle, MemberStatus};
 use crate::listener::{Listener, ListenerOptions, SocketOptions};
-use crate::reply::Reply;
+use crate::respond::reply::Reply;
 use crate::routes::Port;
 
 /// Returns a fake member whose linearizable reads fail unless `quorum` is true.

@@ -6,25 +6,29 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 use bytes::{Buf, Bytes};
 use hyper::body::{Body, Frame, SizeHint};
+use tokio::time::{Sleep, sleep_until};
 
 use super::slots::Busy;
-use crate::budget::{Budget, Claim, Unread};
 use crate::fair::{Source, Unsent};
-use crate::services::ReplyBody;
+use crate::respond::budget::{Budget, Claim, Unread};
+use crate::wire::grpc::ReplyBody;
 
 pub(super) struct OutBody {
     content: Content,
-    /// Counts large chunks without a claim. `None` for a response that is known to have no such chunk.
+    /// Counts large chunks without a claim. `None` for a response that has no such chunk.
     budget: Option<Budget>,
+    /// The end of the timeout of a gRPC stream, at which the stream is reset.
+    expiry: Option<Pin<Box<Sleep>>>,
     is_watch: bool,
     _busy: Option<Busy>,
 }
 
 pub(super) enum Content {
-    Direct(ReplyBody),
+    Api(ReplyBody),
     /// A body from the router, with the claim of a large response. The chunks share the claim, because they
     /// outlive the body.
     Routed(axum::body::Body, Option<Arc<Claim>>),
@@ -32,17 +36,32 @@ pub(super) enum Content {
 
 impl Content {
     pub(super) fn is_stream(&self) -> bool {
-        matches!(self, Self::Routed(body, _) if body.size_hint().exact().is_none())
+        match self {
+            Self::Api(body) => body.is_stream,
+            Self::Routed(body, _) => body.size_hint().exact().is_none(),
+        }
+    }
+
+    fn is_claimed(&self) -> bool {
+        match self {
+            Self::Api(body) => body.is_claimed(),
+            Self::Routed(_, claim) => claim.is_some(),
+        }
     }
 }
 
 impl OutBody {
-    pub(super) fn new(content: Content, budget: &Budget, is_watch: bool, busy: Option<Busy>) -> Self {
-        let is_counted = match &content {
-            Content::Direct(body) => body.is_large() && !body.is_claimed(),
-            Content::Routed(_, claim) => claim.is_none(),
-        };
-        Self { content, budget: is_counted.then(|| budget.clone()), is_watch, _busy: busy }
+    pub(super) fn new(
+        content: Content,
+        budget: &Budget,
+        is_watch: bool,
+        deadline: Option<Instant>,
+        busy: Option<Busy>,
+    ) -> Self {
+        let is_small = matches!(&content, Content::Api(body) if body.is_small());
+        let budget = (!is_small && !content.is_claimed()).then(|| budget.clone());
+        let expiry = deadline.filter(|_| content.is_stream()).map(|at| Box::pin(sleep_until(at.into())));
+        Self { content, budget, expiry, is_watch, _busy: busy }
     }
 }
 
@@ -54,12 +73,14 @@ impl Body for OutBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Chunk>, axum::Error>>> {
-        let OutBody { content, budget, is_watch, .. } = self.get_mut();
-        let (is_claimed, claim, frame) = match content {
-            Content::Direct(body) => (body.is_claimed(), None, Pin::new(body).poll_frame(context)),
-            Content::Routed(body, claim) => {
-                (claim.is_some(), claim.clone(), Pin::new(body).poll_frame(context))
-            }
+        let OutBody { content, budget, expiry, is_watch, .. } = self.get_mut();
+        if expiry.as_mut().is_some_and(|expiry| expiry.as_mut().poll(context).is_ready()) {
+            return Poll::Ready(Some(Err(axum::Error::new(h2::Error::from(h2::Reason::CANCEL)))));
+        }
+        let is_claimed = content.is_claimed();
+        let (claim, frame) = match content {
+            Content::Api(body) => (body.claim.clone(), Pin::new(body).poll_frame(context)),
+            Content::Routed(body, claim) => (claim.clone(), Pin::new(body).poll_frame(context)),
         };
         let chunk = |bytes: Bytes| {
             let unread =
@@ -72,14 +93,14 @@ impl Body for OutBody {
 
     fn is_end_stream(&self) -> bool {
         match &self.content {
-            Content::Direct(body) => body.is_end_stream(),
+            Content::Api(body) => body.is_end_stream(),
             Content::Routed(body, _) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.content {
-            Content::Direct(body) => body.size_hint(),
+            Content::Api(body) => body.size_hint(),
             Content::Routed(body, _) => body.size_hint(),
         }
     }

@@ -14,9 +14,9 @@ use std::task::{Context, Poll};
 
 use super::running::{Call, RunningCalls};
 use super::throttle::{self, Cooldown};
+use crate::api::Api;
 use crate::fair::Source;
 use crate::fair::thresholds::{FINISHED_MAX, STARTED_MAX};
-use crate::services::Direct;
 use crate::wake_flag::WakeFlag;
 
 /// hyper's executor for one connection.
@@ -56,7 +56,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executo
 /// The calls that an [`Executor`] runs inline.
 pub(super) struct Calls {
     executor: Executor,
-    direct: Option<Direct>,
+    api: Option<Api>,
     /// The calls that have not started yet.
     waiting: VecDeque<Call>,
     running: RunningCalls,
@@ -68,11 +68,11 @@ pub(super) struct Calls {
 }
 
 impl Calls {
-    pub(super) fn new(executor: Executor, direct: Option<Direct>, source: Source) -> Self {
+    pub(super) fn new(executor: Executor, api: Option<Api>, source: Source) -> Self {
         let (waiting, running) = (VecDeque::new(), RunningCalls::new());
         Self {
             executor,
-            direct,
+            api,
             waiting,
             running,
             connection_ready: WakeFlag::new(),
@@ -122,9 +122,9 @@ impl Calls {
     fn run(&mut self, left: &mut usize) {
         // The second pass finishes the calls to which the member responded immediately.
         for _ in 0..2 {
-            match &self.direct {
+            match &self.api {
                 _ if !self.running.is_ready() => return,
-                Some(direct) => direct.batch(&mut || self.running.poll(left)),
+                Some(api) => api.batch(&mut || self.running.poll(left)),
                 None => self.running.poll(left),
             }
         }

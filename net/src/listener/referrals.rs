@@ -7,7 +7,7 @@ use cairn_core::error::Error;
 use cairn_core::referral;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
-use crate::admission::Delivery;
+use crate::dispatch::Delivery;
 use crate::fair::Source;
 
 static MODE: HeaderName = HeaderName::from_static(referral::HEADER);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cairn_client::http1;
 use cairn_client::tls::{Connector, TlsOptions, create_self_signed};
+use http::{Request, Response, Version};
 use hyper_util::rt::TokioExecutor;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
@@ -47,7 +48,7 @@ async fn http1_and_grpc_share_a_port() {
 
 #[tokio::test]
 async fn a_response_keeps_its_memory_claimed_until_it_is_sent() {
-    let budget = crate::budget::Budget::new(100);
+    let budget = crate::respond::budget::Budget::new(100);
     let shared = budget.clone();
     // More than the socket buffers hold for a client that does not read.
     let large = axum::routing::get(move || {

@@ -19,12 +19,12 @@ use futures::task::AtomicWaker;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-use crate::connection_threads::{self, Kind};
 use crate::fair::thresholds::{
     ACTIVE_FOR, BUSY_IN_FLIGHT_MAX, BUSY_MIN, BUSY_PAUSE_MAX, BUSY_READ_BYTES, IN_FLIGHT_MAX, NOT_BUSY_MIN,
     PAUSE_MAX, READ_BYTES_MAX, REQUESTS_MAX,
 };
 use crate::fair::{Counts, Source};
+use crate::listener::threads::{self, Kind};
 
 thread_local! {
     /// The number of requests that the current connection may still accept in this turn.
@@ -155,7 +155,7 @@ impl<S> ThrottledStream<S> {
         let (limit, kind) = if busy { (BUSY_MIN, Kind::Busy) } else { (NOT_BUSY_MIN, Kind::Ordinary) };
         if self.since.get_or_insert_with(Instant::now).elapsed() >= limit {
             (self.moved, self.since) = (busy, None);
-            connection_threads::move_to(kind);
+            threads::move_to(kind);
         }
     }
 

@@ -10,6 +10,8 @@
 
 mod connect;
 mod contact;
+pub mod etcd_log;
+pub mod etcd_proposal;
 mod lending;
 mod queue;
 mod relay;

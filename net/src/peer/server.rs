@@ -31,7 +31,7 @@ use super::relay::{self, Directory};
 use super::snapshot::ACK_TIMEOUT;
 use super::ticket::{self, Tickets};
 use super::{ENCODED_BYTES_MAX, PeerConfig, PeerEvents, SnapshotSink, lending, route, wire};
-use crate::admission::PassedCalls;
+use crate::admit::PassedCalls;
 use crate::listener::ListenerClosed;
 
 /// The gRPC service to add to the peer listener's routes.

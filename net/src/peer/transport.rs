@@ -37,8 +37,8 @@ use super::queue::{Lane, PushOutcome};
 use super::relay::{Address, Directory};
 use super::server::PeerService;
 use super::{MESSAGE_BYTES_MAX, PeerConfig, PeerEvents, route, snapshot, ticket};
+use crate::dispatch::{self, Failure};
 use crate::listener::{Dialled, Listener};
-use crate::pass_on::{self, Failure};
 
 /// The maximum number of peers outside the applied membership. This is far more than a cluster adds while a
 /// member is offline.
@@ -363,7 +363,7 @@ impl Peer {
     }
 }
 
-impl pass_on::Peers for Transport {
+impl dispatch::Peers for Transport {
     fn ids(&self) -> Vec<MemberId> {
         self.shared.peers().keys().copied().collect()
     }

@@ -11,9 +11,11 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 use tonic::transport::server::TcpConnectInfo;
 
-use crate::admission::{Admission, ClientHandle, Policy, Reaction};
-use crate::auth::Credentials;
+use crate::admit::auth::Credentials;
+use crate::admit::{Admission, ClientHandle, Policy};
+use crate::dispatch::Reaction;
 use crate::http_response::json_error;
+use crate::wire::timeout;
 
 /// Limits for reading the body of a rejected request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,7 +62,7 @@ async fn admit(admission: &Admission, policy: Policy, head: &Parts) -> Result<Cl
         Policy::Keys => Credentials::of_token(head.headers.get(http::header::AUTHORIZATION).cloned()),
         _ => Credentials::of_http(head),
     };
-    let reaction = Reaction::of(head.uri.path(), &head.headers);
+    let reaction = Reaction::of(None, &head.headers, timeout::of(&head.headers));
     let client = admission.admit(&method, policy, address, credentials, reaction).await?;
     if matches!(policy, Policy::User | Policy::Root) {
         client.require(&method, policy == Policy::Root).await?;

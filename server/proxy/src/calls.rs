@@ -11,12 +11,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use axum::extract::Request as HttpRequest;
 use cairn_client::codec::MessageCodec;
+use cairn_client::method::Method;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::{v3electionpb as election, v3lockpb as lock};
-use cairn_net::budget::UNCLAIMED_BYTES_MAX;
+use cairn_net::respond::budget::UNCLAIMED_BYTES_MAX;
+use cairn_net::wire::grpc::unpack_request;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
-use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use prost::Message;
 use tokio::time::Instant;
 use tonic::body::Body;
@@ -39,58 +40,49 @@ pub(crate) const MESSAGE_PREFIX_BYTES: usize = 5;
 type Reply<T> = Result<Response<T>, Status>;
 type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
+/// Removes the headers that apply only to the connection between the client and the proxy.
+fn without_encodings<Q>(mut request: Request<Q>) -> Request<Q> {
+    request.metadata_mut().remove("grpc-encoding");
+    request.metadata_mut().remove("grpc-accept-encoding");
+    request
+}
+
 impl GrpcProxy {
     /// Handles a request of any method.
-    pub(crate) async fn handle(self: Arc<Self>, mut request: HttpRequest) -> axum::response::Response {
-        let method = request.uri().path().to_owned();
-        // The proxy forwards the client's headers, but often with a message of another length.
-        request.headers_mut().remove(http::header::CONTENT_LENGTH);
-        let response = match method.as_str() {
-            "/etcdserverpb.KV/Range" => self.unary(request, Self::range).await,
-            "/etcdserverpb.KV/Put" => self.unary(request, Self::put).await,
-            "/etcdserverpb.KV/DeleteRange" => self.unary(request, Self::delete).await,
-            "/etcdserverpb.KV/Txn" => self.unary(request, Self::txn).await,
-            "/etcdserverpb.Cluster/MemberList" if !self.options.advertise_client_url.is_empty() => {
+    pub(crate) async fn handle(self: Arc<Self>, request: HttpRequest) -> axum::response::Response {
+        let request = match unpack_request(request, self.options.receive_bytes_max) {
+            Ok(request) => request,
+            Err(status) => return status.into_http(),
+        };
+        let response = match Method::of_path(request.uri().path()) {
+            Some(Method::Range) => self.unary(request, Self::range).await,
+            Some(Method::Put) => self.unary(request, Self::put).await,
+            Some(Method::DeleteRange) => self.unary(request, Self::delete).await,
+            Some(Method::Txn) => self.unary(request, Self::txn).await,
+            Some(Method::MemberList) if !self.options.advertise_client_url.is_empty() => {
                 self.unary(request, Self::member_list).await
             }
-            "/etcdserverpb.Watch/Watch" => self.watches.serve(request, self.options.receive_bytes_max).await,
-            "/etcdserverpb.Lease/LeaseKeepAlive" => {
-                self.renewals.serve(&self.pool, request, self.options.receive_bytes_max).await
-            }
-            "/etcdserverpb.Lease/LeaseTimeToLive" => self.unary(request, Self::time_to_live).await,
-            "/etcdserverpb.Lease/LeaseLeases" => self.unary(request, Self::leases).await,
+            Some(Method::Watch) => self.watches.serve(request).await,
+            Some(Method::LeaseKeepAlive) => self.renewals.serve(&self.pool, request).await,
+            Some(Method::LeaseTimeToLive) => self.unary(request, Self::time_to_live).await,
+            Some(Method::LeaseLeases) => self.unary(request, Self::leases).await,
             _ if self.namespace.0.is_empty() => self.pass(request).await,
-            "/v3lockpb.Lock/Lock" => self.unary(request, Self::lock).await,
-            "/v3lockpb.Lock/Unlock" => self.unary(request, Self::unlock).await,
-            "/v3electionpb.Election/Campaign" => self.unary(request, Self::campaign).await,
-            "/v3electionpb.Election/Proclaim" => self.unary(request, Self::proclaim).await,
-            "/v3electionpb.Election/Leader" => self.unary(request, Self::leader).await,
-            "/v3electionpb.Election/Resign" => self.unary(request, Self::resign).await,
-            "/etcdserverpb.KV/RangeStream" => self.stream(request, Self::range_stream).await,
-            "/v3electionpb.Election/Observe" => self.stream(request, Self::observe).await,
+            Some(Method::Lock) => self.unary(request, Self::lock).await,
+            Some(Method::Unlock) => self.unary(request, Self::unlock).await,
+            Some(Method::Campaign) => self.unary(request, Self::campaign).await,
+            Some(Method::Proclaim) => self.unary(request, Self::proclaim).await,
+            Some(Method::Leader) => self.unary(request, Self::leader).await,
+            Some(Method::Resign) => self.unary(request, Self::resign).await,
+            Some(Method::RangeStream) => self.stream(request, Self::range_stream).await,
+            Some(Method::Observe) => self.stream(request, Self::observe).await,
             _ => self.pass(request).await,
         };
-        match Status::from_header_map(response.headers()).as_ref().and_then(cairn_net::services::too_large) {
-            Some(status) => status.into_http(),
-            None => response.map(axum::body::Body::new),
-        }
+        response.map(axum::body::Body::new)
     }
 
     /// Forwards a request without decoding it.
     async fn pass(&self, request: HttpRequest) -> http::Response<Body> {
-        let mut pool = self.upstream();
-        let bytes_max = self.options.receive_bytes_max;
-        // The pool buffers the body for retries, so its size must be limited.
-        let request = request.map(|body| {
-            let body = Limited::new(body, bytes_max.saturating_add(MESSAGE_PREFIX_BYTES));
-            Body::new(body.map_err(move |error| match error.is::<LengthLimitError>() {
-                true => Status::resource_exhausted(format!(
-                    "grpc: received message larger than max ({bytes_max})"
-                )),
-                false => Status::from_error(error),
-            }))
-        });
-        match pool.call(request).await {
+        match self.upstream().call(request.map(Body::new)).await {
             Ok(response) => response,
             Err(status) => status.into_http(),
         }
@@ -107,15 +99,10 @@ impl GrpcProxy {
         P: Message + Default + Send + 'static,
         F: Future<Output = Reply<P>> + Send,
     {
-        let service = service_fn(|mut request: Request<Q>| {
-            // These headers apply only to the connection between the client and the proxy.
-            request.metadata_mut().remove("grpc-encoding");
-            request.metadata_mut().remove("grpc-accept-encoding");
-            handler(self.clone(), request)
-        });
+        let service = service_fn(|request: Request<Q>| handler(self.clone(), without_encodings(request)));
         Grpc::new(MessageCodec::<P, Q>::default())
             .accept_compressed(CompressionEncoding::Gzip)
-            .max_decoding_message_size(self.options.receive_bytes_max)
+            .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX)
             .unary(service, request)
             .await
@@ -132,14 +119,10 @@ impl GrpcProxy {
         P: Message + Default + Send + 'static,
         F: Future<Output = Reply<Responses<P>>> + Send,
     {
-        let service = service_fn(|mut request: Request<Q>| {
-            request.metadata_mut().remove("grpc-encoding");
-            request.metadata_mut().remove("grpc-accept-encoding");
-            handler(self.clone(), request)
-        });
+        let service = service_fn(|request: Request<Q>| handler(self.clone(), without_encodings(request)));
         Grpc::new(MessageCodec::<P, Q>::default())
             .accept_compressed(CompressionEncoding::Gzip)
-            .max_decoding_message_size(self.options.receive_bytes_max)
+            .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX)
             .server_streaming(service, request)
             .await

@@ -61,12 +61,7 @@ impl Slot {
 
 impl Renewals {
     /// Serves one stream.
-    pub(crate) async fn serve(
-        &self,
-        pool: &Pool,
-        request: HttpRequest,
-        bytes_max: usize,
-    ) -> http::Response<Body> {
+    pub(crate) async fn serve(&self, pool: &Pool, request: HttpRequest) -> http::Response<Body> {
         let service = service_fn(|request: Request<Streaming<LeaseKeepAliveRequest>>| {
             let (renewals, pool) = (self.clone(), pool.clone());
             async move {
@@ -84,7 +79,7 @@ impl Renewals {
         });
         Grpc::new(MessageCodec::<LeaseKeepAliveResponse, LeaseKeepAliveRequest>::default())
             .accept_compressed(CompressionEncoding::Gzip)
-            .max_decoding_message_size(bytes_max)
+            .max_decoding_message_size(usize::MAX)
             .streaming(service, request)
             .await
     }

@@ -37,12 +37,13 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::Request;
 use bytes::Bytes;
+use cairn_client::method::{Trait, path_has};
 use cairn_client::proto::etcdserverpb::RangeRequest;
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::{Pool, convert, error, referral};
 use cairn_core::error::Error;
-use cairn_net::budget::Budget;
 use cairn_net::fair::Source;
+use cairn_net::respond::budget::Budget;
 use tokio::sync::Semaphore;
 use tonic::Code;
 use tonic::metadata::MetadataMap;
@@ -57,8 +58,6 @@ use self::watch::Watches;
 
 /// The maximum number of calls that wait for the start of their response. Each takes about 30 KB.
 const PENDING_MAX: usize = 10_000;
-/// These calls wait for other clients, whose calls they must not displace.
-const WAITING_METHODS: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
 /// The timeout of a health check.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -133,7 +132,8 @@ impl GrpcProxy {
         let limits = [(); 2].map(|()| Arc::new(Semaphore::new(PENDING_MAX)));
         let handler = move |request: Request| {
             let proxy = proxy.clone();
-            let limit = limits[usize::from(WAITING_METHODS.contains(&request.uri().path()))].clone();
+            // Calls that wait for other clients must not displace the calls of those clients.
+            let limit = limits[usize::from(path_has(request.uri().path(), Trait::Waits))].clone();
             async move {
                 match limit.try_acquire() {
                     // Boxed, so that a refused call takes little memory.

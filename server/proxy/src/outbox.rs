@@ -6,9 +6,9 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use cairn_client::proto::etcdserverpb::WatchResponse;
-use cairn_net::budget::{Budget, Held, Unread};
 use cairn_net::fair::Source;
 use cairn_net::panics::lock;
+use cairn_net::respond::budget::{Budget, Held, Unread};
 use futures::{Stream, StreamExt as _};
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};

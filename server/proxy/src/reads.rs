@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use cairn_client::{Pool, convert};
-use cairn_net::budget::Budget;
+use cairn_net::respond::budget::Budget;
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use http::{Request, Response};
@@ -37,7 +37,7 @@ impl Service<Request<Body>> for Reads {
         Box::pin(async move {
             let body = Full::new(body.collect().await?.to_bytes());
             let send = || start(pool.clone(), Request::from_parts(head.clone(), Body::new(body.clone())));
-            let timeout = cairn_net::timeout::of(&head.headers);
+            let timeout = cairn_net::wire::timeout::of(&head.headers);
             let read = budget.read(timeout, send, |started| started.as_ref().map_or(0, |(_, bytes)| *bytes));
             let (started, claim) = read.await.map_err(convert::status)?;
             let (mut response, _) = started?;

@@ -13,8 +13,8 @@ use cairn_client::error::is_refusal;
 use cairn_client::pool::Connection;
 use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
 use cairn_client::proto::etcdserverpb::{WatchRequest, WatchResponse};
-use cairn_net::budget::Budget;
 use cairn_net::fair::Source;
+use cairn_net::respond::budget::Budget;
 use futures::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -64,7 +64,7 @@ impl Watches {
     }
 
     /// Serves one stream.
-    pub(crate) async fn serve(&self, request: HttpRequest, bytes_max: usize) -> http::Response<Body> {
+    pub(crate) async fn serve(&self, request: HttpRequest) -> http::Response<Body> {
         let service = service_fn(|request: Request<Streaming<WatchRequest>>| {
             let (metadata, _, requests) = request.into_parts();
             let hub = self.hub(&metadata);
@@ -95,7 +95,7 @@ impl Watches {
         });
         Grpc::new(MessageCodec::<WatchResponse, WatchRequest>::default())
             .accept_compressed(CompressionEncoding::Gzip)
-            .max_decoding_message_size(bytes_max)
+            .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX)
             .streaming(service, request)
             .await
@@ -125,7 +125,11 @@ async fn read(
     out: &Outbox,
     hub: &mpsc::UnboundedSender<Command>,
 ) {
-    while let Ok(Some(request)) = requests.message().await {
+    while let Some(request) = requests.message().await.transpose() {
+        let request = match request {
+            Ok(request) => request,
+            Err(status) => return out.fail(status),
+        };
         // Each request adds a response, so a client that does not read must wait.
         out.room_for(0).await;
         let command = match request.request_union {

@@ -21,7 +21,7 @@ use cairn_core::node::Node;
 use cairn_core::time::Time;
 use cairn_core::types::ClusterId;
 use cairn_datadir::data_dir::DataDir;
-use cairn_net::handle::Handle;
+use cairn_net::dispatch::handle::Handle;
 use futures::future::join;
 use tokio::sync::{oneshot, watch};
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_core::go::parse_duration;
-use cairn_net::auth::JwtOptions;
+use cairn_net::admit::auth::JwtOptions;
 
 const JWT_TTL: Duration = Duration::from_secs(300);
 const INVALID: &str = "auth: invalid auth options";

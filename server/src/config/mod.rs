@@ -53,9 +53,9 @@ use cairn_core::backend::tree::TreeOptions;
 use cairn_core::node::AutoCompaction;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::{backend_file, miniature};
-use cairn_net::auth::JwtOptions;
-use cairn_net::fair::Rates;
-use cairn_net::trace::TraceOptions;
+use cairn_net::admit::Rates;
+use cairn_net::admit::auth::JwtOptions;
+use cairn_net::respond::trace::TraceOptions;
 
 pub use self::gates::{FeatureGates, Stage};
 pub(crate) use self::login::read_login;

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use cairn_core::node::Status;
 use cairn_core::node::condition::Limit;
 use cairn_core::types::{Index, MemberId};
-use cairn_net::handle::Handle;
+use cairn_net::dispatch::handle::Handle;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 

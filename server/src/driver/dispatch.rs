@@ -4,7 +4,7 @@ use cairn_core::api::ResponseBody;
 use cairn_core::error::Error;
 use cairn_core::node::{NodeEvent, Output, ReadTask};
 use cairn_core::scheduler::DISK_SLOTS;
-use cairn_net::reply::Reply;
+use cairn_net::respond::reply::Reply;
 
 use super::reads::Read;
 use super::requester::{EndedRead, Recipient, Requester};

@@ -8,8 +8,8 @@ use std::net::IpAddr;
 
 use cairn_core::api::{Request, Tenant};
 use cairn_core::caller::Caller;
+use cairn_net::dispatch::handle::Call;
 use cairn_net::fair::Source;
-use cairn_net::handle::Call;
 
 use super::Event;
 use super::inbox::QueueKey;

@@ -1,6 +1,6 @@
 //! The node's event queue. The thread that sends an event to an idle node runs the event loop itself.
 //!
-//! This avoids a thread switch per call: a read completes before its caller first yields, and the WAL thread
+//! This avoids a thread switch per call: a read from memory completes on its caller's thread, and the WAL thread
 //! applies the entries that it has just synced. A sender never waits for another thread that is running the
 //! loop. It also runs the loop for a bounded time only, and then hands it to the node's dedicated thread,
 //! which handles timers as well.

@@ -43,13 +43,13 @@ use cairn_core::node::{Input, Node, NodeEvent, Status, WakeupReason};
 use cairn_core::time::Time;
 use cairn_core::types::MemberId;
 use cairn_datadir::open_reads::{OPEN_FETCHES, OPEN_READS, hand_over_misses};
-use cairn_net::auth::Authenticator;
+use cairn_net::admit::auth::Authenticator;
 
+use cairn_net::dispatch::handle::{Call, Outcome, Responder};
 use cairn_net::fair::{Counts, InFlight, Source};
-use cairn_net::handle::{Call, Outcome, Responder};
-use cairn_net::meter::{self, Attribution, Meter};
-use cairn_net::reply::Reply;
-use cairn_net::stages::Stages;
+use cairn_net::respond::meter::{self, Attribution, Meter};
+use cairn_net::respond::reply::Reply;
+use cairn_net::respond::stages::Stages;
 use cairn_usage::{Ticket, Tickets};
 use crossbeam_channel::Sender;
 use tokio::sync::{mpsc, oneshot, watch};

@@ -18,11 +18,11 @@ use cairn_core::node::{Input, Job, JobDone, ReadStep, ReadTask};
 use cairn_core::scheduler::{Budgets, Lane};
 use cairn_core::v2::KeyNode;
 use cairn_datadir::open_reads::mark_thread_as_fetching;
-use cairn_net::budget::{Budget, Claim, UNCLAIMED_BYTES_MAX};
 use cairn_net::fair::Source;
 use cairn_net::fair::thresholds::READ_PAUSE_AFTER;
-use cairn_net::reply::{DeferredReply, LargeReply, Reply, ReplySender};
-use cairn_net::row_frames::{self as rows, Lists, RowSlices, SharedRows, Slice};
+use cairn_net::respond::budget::{Budget, Claim, UNCLAIMED_BYTES_MAX};
+use cairn_net::respond::reply::{DeferredReply, LargeReply, Reply, ReplySender};
+use cairn_net::respond::row_frames::{self as rows, Lists, RowSlices, SharedRows, Slice};
 
 use super::read_threads::{Awaited, Queued, ReadThreads, Turn};
 use super::requester::{Recipient, Requester};

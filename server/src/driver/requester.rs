@@ -9,10 +9,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use cairn_core::error::Error;
-use cairn_net::handle::Outcome;
-use cairn_net::meter::Meter;
-use cairn_net::reply::{LargeReply, Reply, ReplySender};
-use cairn_net::stages::Stages;
+use cairn_net::dispatch::handle::Outcome;
+use cairn_net::respond::meter::Meter;
+use cairn_net::respond::reply::{LargeReply, Reply, ReplySender};
+use cairn_net::respond::stages::Stages;
 use cairn_usage::Ticket;
 
 use super::read_threads::Awaited;

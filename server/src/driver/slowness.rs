@@ -8,9 +8,9 @@ use cairn_client::observed;
 use cairn_core::command::{Command, Op};
 use cairn_core::node::{AppliedOps, Node, Role, Status};
 use cairn_core::time::Time;
-use cairn_net::meter;
-use cairn_net::services::summarize_command;
-use cairn_net::stages::Stages;
+use cairn_net::respond::meter;
+use cairn_net::respond::stages::Stages;
+use cairn_net::respond::summarize_command;
 use cairn_usage::{Action, Kind, Ticket};
 
 use crate::config::Config;

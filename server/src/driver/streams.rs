@@ -16,9 +16,9 @@ use cairn_core::caller::{Caller, User};
 use cairn_core::time::Time;
 use cairn_core::types::{Event, KeyValue};
 use cairn_core::watch::Positions;
+use cairn_net::dispatch::handle::{Position, SharedPosition};
 use cairn_net::fair::Source;
-use cairn_net::handle::{Position, SharedPosition};
-use cairn_net::meter::{self, Meter};
+use cairn_net::respond::meter::{self, Meter};
 use cairn_usage::{
     Action, Client, Holders, Holding, Kind, Operation, Returned, Subject, Tickets, Vote, printable,
 };

@@ -15,7 +15,7 @@ use cairn_core::mvcc::is_read_only;
 use cairn_core::time::Time;
 use cairn_core::types::Index;
 use cairn_core::wal::Append;
-use cairn_net::stages::Stages;
+use cairn_net::respond::stages::Stages;
 
 use crate::metrics::{Metrics, RequestStage as Stage, StageCounts};
 

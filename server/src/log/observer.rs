@@ -75,7 +75,7 @@ fn topic(metadata: &Metadata<'_>) -> Option<Topic> {
         _ if *metadata.level() > Level::WARN => None,
         // Other findings measure slowness and health, and have thresholds for them.
         SAMPLED
-        | "cairn_net::meter"
+        | "cairn_net::respond::meter"
         | "cairn_net::http::probes"
         | "cairn_server::driver::slowness"
         | "cairn_server::driver::wal_writer" => Some(Topic::Remark),

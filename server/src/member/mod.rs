@@ -20,8 +20,8 @@ use std::{io, thread};
 use cairn_core::types::MemberId;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::reserve::Reserve;
-use cairn_net::budget::Budget;
-use cairn_net::meter::Meter;
+use cairn_net::respond::budget::Budget;
+use cairn_net::respond::meter::Meter;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::node::LoadedNode;

@@ -11,7 +11,7 @@ use cairn_core::time::Time;
 use cairn_core::types::MemberId;
 use cairn_datadir::miniature::{in_memory, on_disk};
 use cairn_datadir::reserve::Reserve;
-use cairn_net::auth::Authenticator;
+use cairn_net::admit::auth::Authenticator;
 use crossbeam_channel::Sender;
 use tokio::sync::{mpsc, watch};
 

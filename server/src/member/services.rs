@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use cairn_core::error::Error;
 use cairn_core::node::Status;
-use cairn_net::admission::{Admission, PassedCalls};
-use cairn_net::audit::Audit;
-use cairn_net::auth::{AuthOptions, Authenticator, Jwt};
-use cairn_net::fair::RateLimits;
-use cairn_net::handle::{Call, Handle, MemberStatus};
-use cairn_net::pass_on::Dispatcher;
-use cairn_net::services::{Reports, ServerInfo};
-use cairn_net::trace::{Exporter, Tracer};
+use cairn_net::admit::RateLimits;
+use cairn_net::admit::auth::{AuthOptions, Authenticator, Jwt};
+use cairn_net::admit::{Admission, PassedCalls};
+use cairn_net::dispatch::Dispatcher;
+use cairn_net::dispatch::handle::{Call, Handle, MemberStatus};
+use cairn_net::respond::Reports;
+use cairn_net::respond::audit::Audit;
+use cairn_net::respond::trace::{Exporter, Tracer};
+use cairn_net::service::ServerInfo;
 use tokio::sync::watch;
 
 use super::Context;
@@ -155,7 +156,10 @@ fn reports(config: &Config, metrics: &Arc<Metrics>) -> Result<(Reports, Option<E
         metrics.track_tracer(tracer.clone());
     }
     let log = Arc::new(SlowCalls::new(metrics.clone()));
-    Ok((Reports { slow_after: config.warning_request_duration, log, tracer }, exporter))
+    Ok((
+        Reports { metrics: metrics.calls(), slow_after: config.warning_request_duration, log, tracer },
+        exporter,
+    ))
 }
 
 fn store_views(inbox: &Inbox, metrics: &Arc<Metrics>) -> StoreViews {

@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime};
 
 use cairn_core::error::Error;
 use cairn_core::node::Status;
-use cairn_net::handle::{MemberStatus, Phase, ServingPeer, Start};
+use cairn_net::dispatch::handle::{MemberStatus, Phase, ServingPeer, Start};
+use cairn_net::dispatch::{Dispatcher, next_serving_peer};
 use cairn_net::http::client_port::Scraper;
-use cairn_net::pass_on::{Dispatcher, next_serving_peer};
 use tokio::sync::watch;
 
 use super::peers::Network;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::node::Status;
-use cairn_net::auth::Authenticator;
-use cairn_net::handle::Handle;
-use cairn_net::trace::Exporter;
+use cairn_net::admit::auth::Authenticator;
+use cairn_net::dispatch::handle::Handle;
+use cairn_net::respond::trace::Exporter;
 use futures::future::OptionFuture;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;

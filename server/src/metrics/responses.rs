@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use cairn_net::budget::{Budget, Usage};
+use cairn_net::respond::budget::{Budget, Usage};
 
 use super::text::{Kind, Page};
 

@@ -334,7 +334,6 @@ fn peer_metrics_are_exported_until_the_peer_is_removed() {
 #[tokio::test]
 async fn the_families_that_alert_rules_read_exist() {
     let metrics = full();
-    metrics.grpc_layer();
     let families = parse(&metrics.encode());
     for name in ALERTS {
         assert!(families.contains_key(name), "{name}");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_net::services::WatchResponses;
+use cairn_net::respond::WatchResponses;
 
 use super::text::{Gauge, Histogram, Page};
 

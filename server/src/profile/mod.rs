@@ -12,7 +12,7 @@ use axum::body::Body;
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use axum::routing::any;
-use cairn_net::admission::Policy;
+use cairn_net::admit::Policy;
 use cairn_net::routes::{Port, RouteTable};
 use http::{HeaderValue, StatusCode, header};
 

@@ -14,14 +14,14 @@ use cairn_client::Pool;
 use cairn_client::dial::{Dialer, Target, with_scheme};
 use cairn_client::follow;
 use cairn_client::http1::{Request, send};
+use cairn_client::method::Method;
 use cairn_client::pool::{FailFastOptions, MessageLimits};
 use cairn_client::tls::{Acceptor, Connector, TlsOptions, Version, create_self_signed};
 use cairn_core::go::format_duration;
-use cairn_net::admission::Policy;
-use cairn_net::budget::Budget;
+use cairn_net::admit::Policy;
 use cairn_net::listener::{Encryption, Listener, ListenerOptions, Serving, SocketOptions};
+use cairn_net::respond::budget::Budget;
 use cairn_net::routes::{Port, RouteTable};
-use cairn_net::services::METHODS;
 use cairn_proxy::{GrpcProxy, ProxyOptions, log_messages};
 use http::{StatusCode, header};
 use tokio::time::timeout;
@@ -299,8 +299,8 @@ fn routes(pages: Arc<Pages>, options: &GrpcProxyOptions) -> RouteTable {
     let services = pages.metrics.layer().around(pages.proxy.routes());
     let services = if options.experimental_enable_grpc_logging { log_messages(services) } else { services };
     // As in etcd, the proxy serves the member list itself, with the addresses of proxies.
-    let policy = |path: &str| if path.ends_with("/MemberList") { Policy::Public } else { Policy::Forwarded };
-    table.grpc(METHODS.iter().map(|(path, _)| (*path, policy(path))), Port::GRPC, services);
+    let policy = |method| if method == Method::MemberList { Policy::Public } else { Policy::Forwarded };
+    table.grpc(Method::ALL.iter().map(|method| (method.row().path, policy(*method))), Port::GRPC, services);
     table
 }
 

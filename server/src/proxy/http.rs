@@ -22,7 +22,7 @@ use cairn_client::referral::{self, Attempts};
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_core::types::ClusterId;
 use cairn_datadir::data_dir::DataDir;
-use cairn_net::admission::Policy;
+use cairn_net::admit::Policy;
 use cairn_net::http::browsers::is_same_origin;
 use cairn_net::routes::{Port, RouteTable};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};

@@ -11,7 +11,7 @@ use cairn_core::api::Request;
 use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::Status;
-use cairn_net::handle::Handle;
+use cairn_net::dispatch::handle::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
 pub(crate) use self::space::{Sizes, Space};

@@ -17,7 +17,7 @@ use cairn_core::node::{Status, applied_position};
 use cairn_core::types::{Index, MemberId, Term};
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::shadow::compare::{self, Comparison, Doubt, Window};
-use cairn_net::handle::Handle;
+use cairn_net::dispatch::handle::Handle;
 use cairn_rafthttp::client::SnapshotStream;
 use cairn_rafthttp::{Transport, client, peer};
 use tokio::sync::watch;

@@ -12,7 +12,7 @@ use cairn_bucket::Location;
 use cairn_client::dial::Dialer;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::takeover::check_writable;
-use cairn_net::auth::Jwt;
+use cairn_net::admit::auth::Jwt;
 use cairn_net::listener::{BindError, Listener, SocketOptions};
 use futures::future::join_all;
 

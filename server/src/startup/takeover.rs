@@ -10,7 +10,7 @@ use cairn_datadir::etcd::is_etcd_data;
 use cairn_datadir::etcd::log::{EtcdEntry, EtcdEntryKind};
 use cairn_datadir::shadow::Marker;
 use cairn_datadir::takeover::{Options, TakeoverSummary, Transition, begin, confirm_swap};
-use cairn_net::convert::etcd_log::{self, EntryPosition};
+use cairn_net::peer::etcd_log::{self, EntryPosition};
 use futures::future::OptionFuture;
 
 use super::liveness::Liveness;

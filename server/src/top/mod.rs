@@ -21,7 +21,7 @@ use bytes::Bytes;
 use cairn_core::error::Error;
 use cairn_core::node::Status;
 use cairn_diagnosis::Prefix;
-use cairn_net::admission::{ClientHandle, Policy};
+use cairn_net::admit::{ClientHandle, Policy};
 use cairn_net::http_response::{JSON, json_error, private_json, respond};
 use cairn_net::routes::{Port, RouteTable};
 use cairn_usage::{Dimension, Order, printable};

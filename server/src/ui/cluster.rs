@@ -13,7 +13,7 @@ use cairn_core::node::Status;
 use cairn_core::node::condition::Limit;
 use cairn_core::types::MemberId;
 use cairn_diagnosis::{Cluster, Prefix, diagnose};
-use cairn_net::admission::Policy;
+use cairn_net::admit::Policy;
 use cairn_net::http_response::private_json;
 use cairn_net::routes::{Port, RouteTable};
 use futures::future::join_all;

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use cairn_core::error::Error;
 use cairn_core::mvcc::{GroupsRequest, StoreView};
 use cairn_core::types::{Revision, prefix_end};
-use cairn_net::admission::ClientHandle;
+use cairn_net::admit::ClientHandle;
 use cairn_net::http_response::{JSON, error, json_error, not_found, respond};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};

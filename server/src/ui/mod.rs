@@ -22,7 +22,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use cairn_core::node::Status;
 use cairn_core::node::condition::Limit;
-use cairn_net::admission::{ClientHandle, Login, Policy};
+use cairn_net::admit::{ClientHandle, Login, Policy};
 use cairn_net::http_response::{JSON, json_error, private_json, respond};
 use cairn_net::routes::{Port, RouteTable};
 use futures::FutureExt as _;

@@ -10,9 +10,9 @@ use cairn_core::node::AuthUpdate;
 use cairn_core::node::condition::{
     Changeover, Condition, Contact, Database, Disk, Log, Pace, Standing, Step,
 };
-use cairn_net::admission::Admission;
-use cairn_net::auth::{AuthOptions, Authenticator};
-use cairn_net::handle::{Handle, MemberStatus, ServingPeer};
+use cairn_net::admit::Admission;
+use cairn_net::admit::auth::{AuthOptions, Authenticator};
+use cairn_net::dispatch::handle::{Handle, MemberStatus, ServingPeer};
 use http::Request;
 use http_body_util::BodyExt as _;
 use tower::ServiceExt as _;

@@ -485,7 +485,7 @@ fn replicated_state_has_one_owner() {
 /// Only a `Handle` can act as the member, so code that serves clients must not use that type.
 #[test]
 fn clients_reach_the_member_through_admission_only() {
-    for folder in ["net/src/http", "net/src/routes", "net/src/services", "server/src/top", "server/src/ui"] {
+    for folder in ["net/src/http", "net/src/routes", "net/src/service", "server/src/top", "server/src/ui"] {
         let mut sources = sources(folder);
         sources.retain(|file, _| !file.contains("/tests"));
         assert!(!sources.is_empty(), "{folder}");

@@ -26,11 +26,13 @@ fn nesting_is_limited_at_a_member_and_at_a_proxy() {
         for levels in [128, TXN_DEPTH_MAX] {
             assert_eq!(status(TXN, &nested(levels)), Code::Ok, "{levels} levels");
         }
-        // Messages in one frame and in several frames take different paths.
+        // These messages take one frame, and several.
         for levels in [TXN_DEPTH_MAX + 1, 2500, 7000] {
             assert_eq!(status(TXN, &nested(levels)), Code::InvalidArgument, "{levels} levels");
         }
-        for method in ["KV/Put", "Auth/Authenticate", "Lease/LeaseKeepAlive", "Maintenance/Status"] {
+        for method in
+            ["KV/Put", "Auth/Authenticate", "Lease/LeaseKeepAlive", "Maintenance/Status", "Watch/Watch"]
+        {
             assert_eq!(
                 status(&format!("/etcdserverpb.{method}"), &[b'{'; 60_000]),
                 Code::Internal,

@@ -43,8 +43,11 @@ fn calls_follow_the_rules_of_grpc_go() {
                 assert_eq!(found.replace("%20", " "), text, "{path} with {len} bytes");
             }
         }
+        let mut status = begin("/etcdserverpb.Maintenance/Status", &header("grpc-encoding", "gzip"));
+        assert_eq!(status.data(1, 0, &framed(&[])).next_of(DATA)[0], 1, "the response is compressed");
         for path in [WATCH, "/etcdserverpb.Lease/LeaseKeepAlive"] {
             begin(path, &timeout("200m")).next_of(RST_STREAM);
+            assert_eq!(begin(path, &[]).data(1, END_STREAM, &key[..6]).status(), Code::Internal, "{path}");
         }
     }
     let listed = Connection::open(ports.client).call("/grpc.health.v1.Health/List", &[]).next_of(DATA);

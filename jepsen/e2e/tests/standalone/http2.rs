@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use cairn_net::http2::hpack::Decoder;
+use cairn_net::listener::http2::hpack::Decoder;
 use prost::encoding::encode_varint;
 
 pub(crate) const DATA: u8 = 0;

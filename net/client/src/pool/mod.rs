@@ -71,6 +71,7 @@ use self::response::{early_status, log_out_on_rejection};
 use self::rules::{Delivery, is_deadline, may_retry};
 use self::search::{RETRY_HEADERS, Search};
 use crate::dial::{Dialer, STAGGER};
+use crate::method::{Trait, path_has};
 use crate::{error, referral};
 
 /// A waiting pool's pause after every endpoint has failed to connect.
@@ -80,8 +81,6 @@ const HEAD_START: Duration = Duration::from_millis(500);
 /// A waiting pool's pause before a retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
 const RETRIES_MAX: u32 = 100;
-/// Streams that hold memory on the member until the client has read them.
-const BULK_STREAMS: [&str; 2] = ["/etcdserverpb.KV/RangeStream", "/etcdserverpb.Maintenance/Snapshot"];
 
 /// A client for a cluster. Pass it to a generated client, as in `KvClient::new(pool)`. Clones share the connections.
 ///
@@ -429,7 +428,7 @@ impl Pool {
         let body = body.collect().await?.to_bytes();
         self.limits.check_request(&body)?;
         let method = head.uri.path();
-        let caller = self.caller.filter(|_| BULK_STREAMS.contains(&method));
+        let caller = self.caller.filter(|_| path_has(method, Trait::Bulk));
         let referral_timeout = self.referral_timeout_for(&head);
         let (mut search, mut retries, mut may_log_in) = (self.search(referral_timeout), 0, true);
         loop {

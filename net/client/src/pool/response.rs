@@ -13,16 +13,10 @@ use tonic::body::Body;
 
 use super::login::Login;
 use crate::error;
+use crate::method::{Kind, Method};
 
-/// Methods whose first message may follow the headers much later.
-const STREAMS: [&str; 5] = [
-    "/etcdserverpb.KV/RangeStream",
-    "/etcdserverpb.Maintenance/Snapshot",
-    "/etcdserverpb.Watch/Watch",
-    "/grpc.health.v1.Health/Watch",
-    "/v3electionpb.Election/Observe",
-];
-/// How long such a stream is held back. The trailers of a refusal follow its headers at once.
+/// How long a stream is held back, whose first message may follow the headers much later. The trailers of a refusal follow its
+/// headers at once.
 const STREAM_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// Returns the unchanged response, and its status if it has ended without a message.
@@ -31,7 +25,8 @@ pub(super) async fn early_status(method: &str, response: Response<Body>) -> (Res
         return (response, Some(status));
     }
     let (head, mut body) = response.into_parts();
-    let first = if STREAMS.contains(&method) {
+    let is_stream = |method: Method| method.row().kind == Kind::ServerStream || method == Method::Watch;
+    let first = if Method::of_path(method).is_some_and(is_stream) {
         tokio::time::timeout(STREAM_DELAY_MAX, body.frame()).await.ok().flatten()
     } else {
         body.frame().await

@@ -4,30 +4,7 @@ use std::error::Error as _;
 
 use tonic::{Code, transport};
 
-/// Methods that change nothing, or that have the same effect however often they are called.
-const IDEMPOTENT: [&str; 21] = [
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.KV/RangeStream",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/etcdserverpb.Lease/LeaseTimeToLive",
-    "/etcdserverpb.Lease/LeaseLeases",
-    "/etcdserverpb.Cluster/MemberList",
-    "/etcdserverpb.Maintenance/Status",
-    "/etcdserverpb.Maintenance/Hash",
-    "/etcdserverpb.Maintenance/HashKV",
-    "/etcdserverpb.Maintenance/Snapshot",
-    "/etcdserverpb.Auth/Authenticate",
-    "/etcdserverpb.Auth/AuthStatus",
-    "/etcdserverpb.Auth/UserGet",
-    "/etcdserverpb.Auth/UserList",
-    "/etcdserverpb.Auth/RoleGet",
-    "/etcdserverpb.Auth/RoleList",
-    "/v3electionpb.Election/Leader",
-    "/v3electionpb.Election/Observe",
-    "/grpc.health.v1.Health/Check",
-    "/prefixpb.Prefixes/List",
-    "/prefixpb.Prefixes/Limit",
-];
+use crate::method::{Trait, path_has};
 
 /// Whether a server may have received a failed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +34,7 @@ fn is_unprocessed(error: &h2::Error) -> bool {
 
 /// Returns whether a call of `method` that failed with `code` may be sent again.
 pub(super) fn may_retry(method: &str, delivery: Delivery, code: Code) -> bool {
-    delivery == Delivery::NotSent || (code == Code::Unavailable && IDEMPOTENT.contains(&method))
+    delivery == Delivery::NotSent || (code == Code::Unavailable && path_has(method, Trait::Idempotent))
 }
 
 /// Returns whether the error is the expiry of the request's own `grpc-timeout`.

@@ -6,8 +6,8 @@
 //! revocation lists rotate without a restart.
 //!
 //! **Client identity.** If a listener requires client certificates, every request carries the verified
-//! certificate: `request.extensions().get::<PeerCertificate>()` works for `http` and tonic requests,
-//! including the direct path. [`PeerCertificate::common_name`] is the user name for certificate
+//! certificate: `request.extensions().get::<PeerCertificate>()` works for `http` and tonic requests.
+//! [`PeerCertificate::common_name`] is the user name for certificate
 //! authentication. A request without the extension arrived over plain text, or on a listener that does not
 //! require certificates.
 //!

@@ -15,7 +15,7 @@ use http::request::Parts;
 
 use super::auth::Sender;
 use super::{StoreReply, V2Http, keys};
-use crate::admission::ClientHandle;
+use crate::admit::ClientHandle;
 use crate::routes::admit;
 
 /// An admitted request in progress.

@@ -24,10 +24,10 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::auth::{Access, Sender, is_reserved};
 use super::form::{Form, KeysRequest, decode, unescape};
 use super::{CLUSTER_ID, StoreReply, V2Call, json};
-use crate::budget::Claim;
 use crate::clock::now;
-use crate::http::body::{self, BodyError};
 use crate::http_response::{JSON, error, mark_referral, reject_method, respond};
+use crate::respond::budget::Claim;
+use crate::wire::body::{self, BodyError};
 
 const PREFIX: &str = "/v2/keys";
 const FORM: &str = "application/x-www-form-urlencoded";

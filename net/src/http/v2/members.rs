@@ -12,11 +12,11 @@ use http::{HeaderMap, Method, StatusCode, header};
 use serde::{Deserialize, Serialize};
 
 use super::{CLUSTER_ID, V2Call, V2Http, message};
-use crate::audit::is_auth_error;
 use crate::clock;
-use crate::handle::MemberStatus;
+use crate::dispatch::handle::MemberStatus;
 use crate::http::NO_STATE;
 use crate::http_response::{JSON, TEXT, error, reject_method, respond};
+use crate::respond::audit::is_auth_error;
 use crate::routes::admit;
 
 const BODY_BYTES_MAX: usize = 1 << 20;

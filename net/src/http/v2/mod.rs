@@ -29,10 +29,10 @@ use cairn_core::v2::WAITERS_MAX;
 use http::{HeaderName, HeaderValue, StatusCode};
 use tokio::sync::Semaphore;
 
-use crate::admission::{Admission, Policy};
-use crate::budget::Claim;
+use crate::admit::{Admission, Policy};
 use crate::http_response::{JSON, respond};
-use crate::reply::Reply;
+use crate::respond::budget::Claim;
+use crate::respond::reply::Reply;
 use crate::routes::{Port, RouteTable};
 use call::V2Call;
 pub use keys::{KeysEvent, KeysServed};

@@ -6,6 +6,7 @@ use std::io;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use cairn_client::method::Method;
 use cairn_core::api::{RangeRequest, RangeResponse, ResponseBody, WatchBatch};
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::cluster::Cluster;
@@ -15,12 +16,14 @@ use cairn_core::node::{Config, Input, Output};
 use cairn_core::testing::{Driver, NoLog, bootstrap};
 use cairn_core::time::Time;
 use cairn_core::types::{KeyValue, MemberId};
-use cairn_net::auth::Authenticator;
-use cairn_net::budget::Budget;
-use cairn_net::call_report::Report;
-use cairn_net::handle::{Call, Responder, StreamId};
-use cairn_net::reply::Reply;
-use cairn_net::services::{CallLog, Export, Reports, ServerInfo, Views, WatchResponses};
+use cairn_net::admit::auth::Authenticator;
+use cairn_net::dispatch::handle::{Call, Responder, StreamId};
+use cairn_net::respond::budget::Budget;
+use cairn_net::respond::call_report::Report;
+use cairn_net::respond::reply::Reply;
+use cairn_net::respond::views::{Export, Views};
+use cairn_net::respond::{CallLog, CallMetrics, Reports, WatchResponses};
+use cairn_net::service::ServerInfo;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
@@ -132,7 +135,12 @@ pub(crate) fn server_info(auth: Arc<Authenticator>) -> ServerInfo {
         views: Arc::new(MemoryViews),
         auth,
         serving: SERVING.subscribe(),
-        reports: Reports { slow_after: Duration::from_secs(60), log: Arc::new(NoCallLog), tracer: None },
+        reports: Reports {
+            metrics: Arc::new(NoCallLog),
+            slow_after: Duration::from_secs(60),
+            log: Arc::new(NoCallLog),
+            tracer: None,
+        },
     }
 }
 
@@ -165,6 +173,13 @@ impl Views for MemoryViews {
 
 /// A call log that discards everything.
 struct NoCallLog;
+
+impl CallMetrics for NoCallLog {
+    fn started(&self, _: Method, _: &http::HeaderMap) {}
+    fn received(&self, _: Method, _: usize) {}
+    fn sent(&self, _: Method, _: usize, _: usize) {}
+    fn handled(&self, _: Method, _: tonic::Code, _: &str, _: Duration) {}
+}
 
 impl CallLog for NoCallLog {
     fn sent(&self, _: Duration) {}

@@ -23,14 +23,14 @@ use std::time::{Duration, Instant};
 use axum::Router;
 use axum::body::Body;
 use cairn_core::rng::Rng;
-use cairn_net::admission::Admission;
-use cairn_net::auth::{AuthOptions, Authenticator};
+use cairn_net::admit::Admission;
+use cairn_net::admit::auth::{AuthOptions, Authenticator};
+use cairn_net::api::Api;
 use cairn_net::http::client_port::{self, ClientHttp};
-use cairn_net::http::gateway as json_gateway;
 use cairn_net::http::v2::{MessageStats, V2Http};
 use cairn_net::routes::Port;
-use cairn_net::services;
-use event_loop::{REQUEST_BYTES_MAX, server_info};
+use cairn_net::wire::gateway as json_gateway;
+use event_loop::server_info;
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::BodyExt as _;
 use member::Member;
@@ -84,8 +84,7 @@ fn peak_bytes() -> u64 {
 /// Returns all HTTP routes of a member's client port.
 fn client_router(member: &Member, auth: Arc<Authenticator>) -> Router {
     let admission = Admission::new(member.handle.clone(), auth.clone(), None, None);
-    let info = server_info(auth);
-    let grpc = services::router(admission.clone(), info).prepare().into_axum_router();
+    let api = Api::new(admission.clone(), server_info(auth));
     let routes = client_port::routes(ClientHttp {
         v2: V2Http::new(admission.clone(), true, Arc::new(MessageStats::default)),
         admission,
@@ -96,7 +95,7 @@ fn client_router(member: &Member, auth: Arc<Authenticator>) -> Router {
         probe_timeout: RESPONSE_TIMEOUT,
         cors: Vec::new(),
         host_whitelist: Vec::new(),
-        gateway: Some(json_gateway::router(grpc, REQUEST_BYTES_MAX)),
+        gateway: Some(json_gateway::router(api)),
         page: None,
     });
     routes.for_port(Port::Client).0.into_router()

@@ -11,8 +11,8 @@ use cairn_core::cluster::Cluster;
 use cairn_core::error::Error;
 use cairn_core::node::Input;
 use cairn_core::types::Term;
-use cairn_net::auth::Authenticator;
-use cairn_net::handle::{Call, Handle, MemberStatus};
+use cairn_net::admit::auth::Authenticator;
+use cairn_net::dispatch::handle::{Call, Handle, MemberStatus};
 use tokio::sync::watch;
 
 use crate::event_loop::EventLoop;

@@ -1,5 +1,5 @@
 use cairn_client::proto::mvccpb::{Event, KeyValue};
-use cairn_net::budget::Budget;
+use cairn_net::respond::budget::Budget;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 

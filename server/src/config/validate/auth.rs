@@ -1,6 +1,6 @@
 //! Validates the authentication flags.
 
-use cairn_net::auth::JwtOptions;
+use cairn_net::admit::auth::JwtOptions;
 
 use super::super::values::Values;
 use super::super::{ConfigError, Notice, auth_token};

@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_core::go::{format_duration, quote};
-use cairn_net::fair::Rates;
+use cairn_net::admit::Rates;
 
 use super::services;
 use super::urls::join;

@@ -3,7 +3,7 @@
 //! As in etcd, they are checked only if tracing is enabled. The collector is not contacted here, and an
 //! unreachable collector does not prevent the start.
 
-use cairn_net::trace::TraceOptions;
+use cairn_net::respond::trace::TraceOptions;
 
 use super::super::ConfigError;
 use super::super::values::Values;

@@ -4,46 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use super::super::text::{Counter, Histogram, Page};
-use super::{CANCELED, Method};
+use cairn_client::method::{Method, Metric};
+use tonic::Code;
 
-/// The methods in `etcd_server_request_duration_seconds`, with their `type` label.
-const TYPES: [(&str, &str); 27] = [
-    ("Range", "Range"),
-    ("Put", "Put"),
-    ("DeleteRange", "DeleteRange"),
-    ("Txn", "Txn"),
-    ("Compact", "Compaction"),
-    ("LeaseGrant", "LeaseGrant"),
-    ("LeaseRevoke", "LeaseRevoke"),
-    ("LeaseTimeToLive", "LeaseTimeToLive"),
-    ("LeaseLeases", "LeaseLeases"),
-    ("Alarm", "Alarm"),
-    ("Authenticate", "Authenticate"),
-    ("AuthEnable", "AuthEnable"),
-    ("AuthDisable", "AuthDisable"),
-    ("AuthStatus", "AuthStatus"),
-    ("UserAdd", "AuthUserAdd"),
-    ("UserDelete", "AuthUserDelete"),
-    ("UserChangePassword", "AuthUserChangePassword"),
-    ("UserGrantRole", "AuthUserGrantRole"),
-    ("UserRevokeRole", "AuthUserRevokeRole"),
-    ("UserGet", "AuthUserGet"),
-    ("UserList", "AuthUserList"),
-    ("RoleAdd", "AuthRoleAdd"),
-    ("RoleDelete", "AuthRoleDelete"),
-    ("RoleGrantPermission", "AuthRoleGrantPermission"),
-    ("RoleRevokePermission", "AuthRoleRevokePermission"),
-    ("RoleGet", "AuthRoleGet"),
-    ("RoleList", "AuthRoleList"),
-];
+use super::super::text::{Counter, Histogram, Page};
 
 /// The maximum number of distinct reasons for failed promotions. Further reasons count as "other".
 const REASONS_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Durations {
-    requests: [[Histogram; 2]; TYPES.len()],
+    /// By the position of the method: the failed and the successful calls of a timed one.
+    requests: Vec<Option<[Histogram; 2]>>,
     ranges: [Histogram; 2],
     hash: Histogram,
     hash_revision: Histogram,
@@ -57,7 +29,10 @@ impl Durations {
         let request = || Histogram::exponential(0.0001, 2.0, 20);
         let hash = || Histogram::exponential(0.01, 2.0, 15);
         Self {
-            requests: std::array::from_fn(|_| [request(), request()]),
+            requests: Method::ALL
+                .iter()
+                .map(|it| matches!(it.row().metric, Metric::Timed(_)).then(|| [request(), request()]))
+                .collect(),
             ranges: [request(), request()],
             hash: hash(),
             hash_revision: hash(),
@@ -68,34 +43,36 @@ impl Durations {
     }
 
     /// Records a completed call.
-    pub(super) fn handled(&self, method: &Method, code: usize, took: Duration) {
-        let ok = usize::from(code == 0);
-        if let Some(place) = method.request_type {
-            self.requests[place][ok].seconds(took);
+    pub(super) fn handled(&self, method: Method, code: Code, message: &str, took: Duration) {
+        let ok = usize::from(code == Code::Ok);
+        if let Some(outcomes) = &self.requests[method as usize] {
+            outcomes[ok].seconds(took);
         }
-        match method.name {
-            "Range" => self.ranges[ok].seconds(took),
-            "Hash" => self.hash.seconds(took),
-            "HashKV" => self.hash_revision.seconds(took),
-            // A client's disconnect does not count as a failure.
-            "Watch" if method.kind == "bidi_stream" && code > CANCELED => self.watch_failures.inc(),
-            "LeaseKeepAlive" if code > CANCELED => self.keep_alive_failures.inc(),
+        // A client's disconnect does not count as a failure.
+        let has_failed = !matches!(code, Code::Ok | Code::Cancelled);
+        match method {
+            Method::Range => self.ranges[ok].seconds(took),
+            Method::Hash => self.hash.seconds(took),
+            Method::HashKv => self.hash_revision.seconds(took),
+            Method::Watch if has_failed => self.watch_failures.inc(),
+            Method::LeaseKeepAlive if has_failed => self.keep_alive_failures.inc(),
+            Method::MemberPromote if has_failed => self.promotion_refused(message),
             _ => {}
         }
     }
 
-    /// Records a rejected promotion.
-    pub(super) fn promotion_refused(&self, reason: &str) {
+    fn promotion_refused(&self, reason: &str) {
         let mut reasons = self.promote_failures.lock().unwrap_or_else(PoisonError::into_inner);
         let reason = if reasons.len() < REASONS_MAX { reason } else { "other" };
         reasons.entry(reason.to_owned()).or_default().inc();
     }
 
     pub(super) fn encode(&self, page: &mut Page) {
-        for ((_, kind), outcomes) in TYPES.iter().zip(&self.requests) {
+        for (method, outcomes) in Method::ALL.iter().zip(&self.requests) {
+            let (Metric::Timed(kind), Some(outcomes)) = (method.row().metric, outcomes) else { continue };
             for (success, seconds) in ["false", "true"].into_iter().zip(outcomes) {
                 if seconds.count() > 0 {
-                    let labels = [("success", success), ("type", *kind)];
+                    let labels = [("success", success), ("type", kind)];
                     let help = "Response latency distribution in seconds for each type.";
                     page.histogram("etcd_server_request_duration_seconds", help, &labels, seconds);
                 }
@@ -124,12 +101,4 @@ impl Durations {
             page.counter("etcd_server_learner_promote_failures", help, &labels, count);
         }
     }
-}
-
-/// Returns a method's index in [`TYPES`].
-pub(super) fn request_type(service: &str, name: &str) -> Option<usize> {
-    service
-        .starts_with("etcdserverpb.")
-        .then(|| TYPES.iter().position(|(method, _)| *method == name))
-        .flatten()
 }

@@ -1,14 +1,20 @@
 use std::convert::Infallible;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use cairn_client::proto::health::health_check_response::ServingStatus;
 use cairn_client::proto::health::health_server::{Health, HealthServer};
 use cairn_client::proto::health::{
     HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse,
 };
 use futures::FutureExt as _;
+use http::{Request, Response};
+use http_body::Frame;
 use http_body_util::{BodyExt as _, Full, StreamBody};
-use tower::service_fn;
+use tonic::service::Routes;
+use tower::{Layer as _, Service as _, service_fn};
 
+use super::layer::{CountedBody, Prefixes};
 use super::*;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
@@ -195,9 +201,9 @@ fn a_call_dropped_before_its_response_counts_as_canceled() {
     let request = Request::builder().uri(PUT).body(Full::default()).unwrap();
     let mut call_future = service.call(request);
     assert!((&mut call_future).now_or_never().is_none());
-    assert_eq!(metrics.methods[PUT].handled[CANCELED].value(), 0);
+    assert_eq!(metrics.counters(Method::Put).unwrap().handled[Code::Cancelled as usize].value(), 0);
     drop(call_future);
-    assert_eq!(metrics.methods[PUT].handled[CANCELED].value(), 1);
+    assert_eq!(metrics.counters(Method::Put).unwrap().handled[Code::Cancelled as usize].value(), 1);
 }
 
 #[test]

@@ -6,7 +6,7 @@
 mod call;
 mod gateway;
 mod grpc;
-#[path = "../../../../net/src/http2/hpack.rs"]
+#[path = "../../../../net/src/listener/http2/hpack.rs"]
 #[allow(dead_code, unreachable_pub, reason = "the server's module, without the server's dependencies")]
 mod hpack;
 mod message;

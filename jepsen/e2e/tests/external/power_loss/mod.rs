@@ -22,7 +22,7 @@ use cairn_datadir::{backups, export, takeover};
 use cairn_e2e::ctl::{ctl, output};
 use cairn_e2e::servers::Side;
 use cairn_harness::{Member, Ports};
-use cairn_net::convert::etcd_log::{self, EntryPosition};
+use cairn_net::peer::etcd_log::{self, EntryPosition};
 
 use self::disk::{Inode, Operation, Recording};
 

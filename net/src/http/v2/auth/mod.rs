@@ -23,7 +23,7 @@ use self::security::{Refusal, Role, Security, User};
 use self::store::Record;
 pub(super) use self::store::{Store, is_reserved};
 use super::{CLUSTER_ID, V2Call, V2Http, message};
-use crate::auth::basic;
+use crate::admit::auth::basic;
 use crate::http_response::{JSON, reject_method, respond};
 
 const BODY_BYTES_MAX: usize = 1 << 20;

@@ -20,7 +20,7 @@ use tokio::sync::OnceCell;
 
 use super::super::{V2Call, V2Http};
 use super::security::{Role, Security, User};
-use crate::auth::Passwords;
+use crate::admit::auth::Passwords;
 use crate::clock::now;
 
 /// The reserved directory. A client that names it gets "key not found".

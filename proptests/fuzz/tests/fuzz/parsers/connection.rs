@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_net::http2::hpack::{self, Field};
+use cairn_net::listener::http2::hpack::{self, Field};
 use cairn_net::listener::{Listener, ListenerOptions, Serving, SocketOptions};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -9,7 +9,7 @@ use cairn_core::v2::import::read_store;
 use cairn_core::wal::LogStart;
 use cairn_datadir::etcd::log::EtcdLog;
 use cairn_datadir::etcd::snap::EtcdSnap;
-use cairn_net::convert::etcd_log::{self, EntryPosition};
+use cairn_net::peer::etcd_log::{self, EntryPosition};
 use serde_json::{Value, json};
 
 use super::Format;

@@ -5,7 +5,6 @@
 use std::cell::Cell;
 use std::io::Write as _;
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_client::nesting::{self, TXN_DEPTH_MAX};
@@ -13,11 +12,11 @@ use cairn_client::proto::etcdserverpb::{InternalRaftRequest, TxnRequest, TxnResp
 use cairn_core::bolt::message::put_varint;
 use cairn_core::error::Error;
 use cairn_core::types::MemberId;
-use cairn_net::admission::Admission;
-use cairn_net::auth::{AuthOptions, Authenticator};
-use cairn_net::handle::{Call, Handle, MemberStatus};
+use cairn_net::admit::Admission;
+use cairn_net::admit::auth::{AuthOptions, Authenticator};
+use cairn_net::api::Api;
+use cairn_net::dispatch::handle::{Call, Handle, MemberStatus};
 use cairn_net::routes::{Grpc, HttpRouter};
-use cairn_net::services::{self, CallMetrics, Direct};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use tokio::sync::watch;
@@ -52,17 +51,6 @@ thread_local! {
     static REACHED_MEMBER: Cell<bool> = const { Cell::new(false) };
 }
 
-struct NoMetrics;
-
-impl CallMetrics for NoMetrics {
-    fn method(&self, _: &str) -> usize {
-        0
-    }
-    fn started(&self, _: usize, _: &http::HeaderMap, _: usize) {}
-    fn sent(&self, _: usize, _: usize) {}
-    fn handled(&self, _: usize, _: tonic::Code, _: Duration) {}
-}
-
 static SERVER: LazyLock<Server> = LazyLock::new(|| {
     Server::start(|listener, options| {
         let status = watch::Sender::new(MemberStatus {
@@ -85,9 +73,9 @@ static SERVER: LazyLock<Server> = LazyLock::new(|| {
             Admission::new(Handle::new(Arc::new(submit), status.subscribe()), auth.clone(), None, None);
         // A closed channel would mean that the member has stopped.
         std::mem::forget(status);
-        let direct = Some(Direct::new(admission.clone(), server_info(auth.clone()), Arc::new(NoMetrics)));
-        let routes = services::router(admission, server_info(auth));
-        listener.serve(HttpRouter::default(), Grpc { routes, direct }, options).unwrap()
+        listener
+            .serve(HttpRouter::default(), Grpc::Api(Api::new(admission, server_info(auth))), options)
+            .unwrap()
     })
 });
 

@@ -3,8 +3,8 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use cairn_net::admission::Policy;
-use cairn_net::http2::hpack::{self, Decoder};
+use cairn_net::admit::Policy;
+use cairn_net::listener::http2::hpack::{self, Decoder};
 use cairn_net::routes::{Port, RouteTable};
 
 use super::Format;

@@ -7,7 +7,7 @@ use aws_lc_rs::hmac;
 use aws_lc_rs::signature::Ed25519KeyPair;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use cairn_net::auth::{Jwt, JwtOptions};
+use cairn_net::admit::auth::{Jwt, JwtOptions};
 
 use super::Format;
 use super::input::{join, split};

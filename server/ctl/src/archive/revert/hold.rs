@@ -67,6 +67,9 @@ impl<'a> Hold<'a> {
         let response =
             bulk::idempotent(async || cluster.client.call(hold.service().hold(request.clone())).await).await;
         hold.revision = response.map_err(explain)?.header.unwrap_or_default().revision;
+        eprintln!(
+            "note: the prefix is held until this revert ends; if you interrupt the command, run it again"
+        );
         Ok(hold)
     }
 

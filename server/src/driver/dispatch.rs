@@ -76,7 +76,6 @@ impl Driver {
                 if may_change_responses(&event) {
                     // The services get the change before any later reply can reveal it to a client.
                     self.publish_status(self.now());
-                    (self.workers.publish)(&self.workers.status.borrow());
                 }
                 self.status_due = true;
                 self.notify(Notice::Node(event));

@@ -167,7 +167,7 @@ pub(crate) struct Workers {
     pub(crate) slowness: SlownessMonitor,
     pub(crate) notices: mpsc::Sender<Notice>,
     pub(crate) status: watch::Sender<Status>,
-    /// Passes a status to the services at once. Otherwise a task forwards it from `status`.
+    /// Passes the current value of `status` to the services. A task would have to wake for each value.
     pub(crate) publish: Box<dyn Fn(&Status) + Send>,
     pub(crate) auth: Arc<Authenticator>,
     pub(crate) meter: Arc<Meter>,
@@ -396,6 +396,7 @@ impl Driver {
             let _ = done.send(());
         }
         self.workers.status.send_replace(status);
+        (self.workers.publish)(&self.workers.status.borrow());
     }
 }
 

@@ -87,7 +87,7 @@ impl Member {
         let node = LoadedNode::load(&context, &mut initial_state, &network, &reserve)?;
         let status = node.status();
         // The status is published before the check dials the peers, because each connection announces it.
-        let publisher = Publisher::new(&status.borrow(), &network);
+        let publisher = Publisher::new(&status.borrow(), &network, context.metrics.clone());
         node.check_against_peers(&context, &initial_state, &network).await?;
         let auth = services::authenticator(config)?;
         context.metrics.track_auth(auth.clone());
@@ -95,7 +95,7 @@ impl Member {
         let StorageThreads { log, jobs, mut threads, scrubbing } =
             StorageThreads::start(&context, initial_state, reserve, network.incoming.clone())
                 .map_err(thread_error)?;
-        let watchdog = node.watchdog(config, network.peers.clone());
+        let watchdog = node.watchdog(config, network.peers.clone(), publisher.clone());
         let (notices, node_thread) = node
             .run(&context, log, jobs, network.peers.clone(), auth.clone(), publisher.clone())
             .map_err(thread_error)?;

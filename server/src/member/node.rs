@@ -61,8 +61,13 @@ impl LoadedNode {
     }
 
     /// Returns the task that watches the event loop.
-    pub(super) fn watchdog(&self, config: &Config, peers: Arc<Peers>) -> impl Future<Output = ()> + use<> {
-        super::watchdog::run(self.status.clone(), peers, Duration::from_millis(config.election_ms))
+    pub(super) fn watchdog(
+        &self,
+        config: &Config,
+        peers: Arc<Peers>,
+        publisher: Publisher,
+    ) -> impl Future<Output = ()> + use<> {
+        super::watchdog::run(self.status.clone(), peers, publisher, Duration::from_millis(config.election_ms))
     }
 
     /// Compares the stored keys with those of the peers, if the gate `InitialCorruptCheck` asks for that.

@@ -23,13 +23,15 @@ pub(super) struct Publisher {
     member: watch::Sender<MemberStatus>,
     roster: Arc<RwLock<Roster>>,
     peers: Arc<Peers>,
+    metrics: Arc<Metrics>,
 }
 
 impl Publisher {
     /// Publishes the first status.
-    pub(super) fn new(status: &Status, network: &Network) -> Self {
+    pub(super) fn new(status: &Status, network: &Network, metrics: Arc<Metrics>) -> Self {
         let member = watch::Sender::new(MemberStatus { phase: Phase::Starting, ..MemberStatus::default() });
-        let publisher = Self { member, roster: network.roster.clone(), peers: network.peers.clone() };
+        let publisher =
+            Self { member, roster: network.roster.clone(), peers: network.peers.clone(), metrics };
         publisher.publish(status);
         publisher
     }
@@ -48,26 +50,21 @@ impl Publisher {
         self.member.send_modify(|status| status.phase = Phase::Stopping);
     }
 
-    /// Forwards each status of the node until the node stops.
-    pub(super) async fn follow(self, mut status: watch::Receiver<Status>, metrics: Arc<Metrics>) {
-        let mut logged = None;
-        while status.changed().await.is_ok() {
-            // The borrow keeps this status current, so it cannot replace a newer one from a scrape or from the driver.
-            let current = status.borrow_and_update();
-            metrics.observe(&current);
-            self.publish(&current);
-            let reason = self.member.borrow().referral_error();
-            // The log may block, and the driver waits for the borrow.
-            drop(current);
-            if reason != logged {
-                log_referral(reason.as_ref());
-                logged = reason;
-            }
+    /// Logs the start and the end of each referral, until the future is dropped. The log may block, so the loop does not write it.
+    pub(super) async fn log_referrals(self) {
+        let (mut status, mut logged) = (self.subscribe(), None);
+        while let Ok(reason) =
+            status.wait_for(|it| it.referral_error() != logged).await.map(|it| it.referral_error())
+        {
+            log_referral(reason.as_ref());
+            logged = reason;
         }
     }
 
-    /// Publishes a status to the services, and gives the transport the membership and this member's peer URLs.
+    /// Publishes a status to the services and the metrics, and gives the transport the membership and this member's peer URLs.
+    /// The caller holds a borrow of the node's channel, so that no older status can replace a newer one.
     pub(super) fn publish(&self, status: &Status) {
+        self.metrics.observe(status);
         let own = status.members.iter().find(|member| member.id == status.member_id);
         if let Some(own) = own {
             self.peers.transport().set_own_urls(own.peer_urls.clone());

@@ -46,13 +46,11 @@ impl Tasks {
     ) -> Result<Self, String> {
         let Context { config, metrics, .. } = context;
         let (handle, peers) = (&services.handle, network.peers.clone());
-        // The first sample needs a status, so that the trend covers the first writes.
-        metrics.observe(&status.borrow());
         let mut tasks = vec![
             spawn_comparisons(context, network, &status, handle),
-            tokio::spawn(peer_calls::probe(peers.clone(), status.clone(), metrics.clone())),
+            tokio::spawn(peer_calls::probe(peers.clone(), status, metrics.clone())),
             tokio::spawn(publisher.clone().choose_peers(services.dispatcher.clone())),
-            tokio::spawn(publisher.follow(status, metrics.clone())),
+            tokio::spawn(publisher.log_referrals()),
             tokio::spawn(watchdog),
             tokio::spawn(metrics.clone().sampler(config, [context.dir.snap(), context.dir.wal().to_owned()])),
             tokio::spawn(services.top.gatherer.clone().end_periods()),

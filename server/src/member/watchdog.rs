@@ -13,13 +13,19 @@ use futures::stream::FuturesUnordered;
 use serde_json::Value;
 use tokio::sync::watch;
 
+use super::status::Publisher;
 use crate::driver::{Peers, STATUS_INTERVAL, peer_calls};
 
 /// The wait for a status has this many steps. A pause of the whole process uses up only one of them.
 const STEPS: u32 = 4;
 
 /// Watches the loop until the task is cancelled.
-pub(super) async fn run(status: watch::Sender<Status>, peers: Arc<Peers>, election_timeout: Duration) {
+pub(super) async fn run(
+    status: watch::Sender<Status>,
+    peers: Arc<Peers>,
+    publisher: Publisher,
+    election_timeout: Duration,
+) {
     let step = (election_timeout + STATUS_INTERVAL) / STEPS;
     let mut published = status.subscribe();
     let mut silent_steps = 0;
@@ -44,6 +50,7 @@ pub(super) async fn run(status: watch::Sender<Status>, peers: Arc<Peers>, electi
         });
         if is_blocked {
             published.mark_unchanged();
+            publisher.publish(&published.borrow());
         }
     }
 }

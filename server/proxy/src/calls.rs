@@ -75,6 +75,11 @@ impl GrpcProxy {
             Some(Method::Resign) => self.unary(request, Self::resign).await,
             Some(Method::RangeStream) => self.stream(request, Self::range_stream).await,
             Some(Method::Observe) => self.stream(request, Self::observe).await,
+            // These methods name keys of the whole store, which a client of a namespace must neither hold nor write.
+            Some(method) if method.row().service == Method::PrefixHold.row().service => {
+                Status::unimplemented("a proxy with a namespace serves no limits or holds of prefixes")
+                    .into_http()
+            }
             _ => self.pass(request).await,
         };
         response.map(axum::body::Body::new)

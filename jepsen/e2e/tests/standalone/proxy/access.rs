@@ -1,6 +1,6 @@
 //! A client of the gRPC proxy cannot leave its namespace or exceed the request size limit.
 
-use cairn_client::proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
+use cairn_client::proto::{etcdserverpb as pb, prefixpb, v3electionpb as election, v3lockpb as lock};
 use cairn_e2e::ctl::ctl;
 use cairn_e2e::servers::Side;
 use cairn_harness::grpc;
@@ -23,6 +23,14 @@ async fn empty_keys_and_names_stay_in_the_namespace() {
     assert_eq!(events.into_iter().map(|event| event.kv.unwrap().key).collect::<Vec<_>>(), ["own"]);
     let attached = leases.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 1, keys: true }).await;
     assert_eq!(attached.unwrap().into_inner().keys, ["own"]);
+
+    let mut prefixes = prefixpb::prefixes_client::PrefixesClient::new(channel.clone());
+    let hold = prefixes.hold(prefixpb::HoldRequest { prefix: "secret".into(), id: 1, target: 1 }).await;
+    assert_eq!(hold.unwrap_err().code(), Code::Unimplemented);
+    assert_eq!(
+        prefixes.list(prefixpb::ListRequest::default()).await.unwrap_err().code(),
+        Code::Unimplemented
+    );
 
     let mut locks = lock::lock_client::LockClient::new(channel.clone());
     let key = locks.lock(lock::LockRequest { name: "".into(), lease: 1 }).await.unwrap().into_inner().key;

@@ -1,6 +1,6 @@
 //! Records which part of a task was woken, so that the other parts need not be polled.
 //!
-//! A task polls all its parts on each wake-up, and tonic and hyper poll a response stream several times per
+//! A task polls all its parts on each wake-up, and hyper polls a response stream several times per
 //! message. That is costly if a poll takes locks or passes through many layers.
 //!
 //! Invariant: no wake-up is lost. The flag is cleared before its part is polled, and it is read after the

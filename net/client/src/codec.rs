@@ -1,4 +1,4 @@
-//! The codec of all gRPC servers and clients. It limits nesting ([`nesting`]) and encodes short messages
+//! The codec of all tonic servers and clients. It limits nesting ([`nesting`]) and encodes short messages
 //! cheaply.
 //!
 //! tonic's buffer calls `memcpy` for each byte of a varint, and a response header consists of varints. A

@@ -1,4 +1,4 @@
-//! The member's own handle, which submits calls without a permission check. Clients go through `admission`.
+//! The member's own handle, which submits calls without a permission check. Clients go through `admit`.
 //!
 //! The server's driver owns the other end. This is the boundary between the two: `net` knows neither
 //! consensus nor storage, and the driver knows neither gRPC nor HTTP.

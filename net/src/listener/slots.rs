@@ -50,7 +50,7 @@ pub struct Slots {
 pub struct PortHoldings {
     /// The open connections.
     pub connections: Holding,
-    /// The open calls, without the direct calls over HTTP/2.
+    /// The open calls, without the short ones that run in the task of an HTTP/2 connection.
     pub streams: Holding,
     /// The same for the one connection that has the most.
     pub busiest_connection: Holding,

@@ -160,7 +160,7 @@ fn prefix(len: usize) -> [u8; PREFIX_BYTES] {
 pub(crate) struct ReplyBody {
     /// `None` after the trailers.
     responses: Option<Responses>,
-    /// The memory of a large response. Whoever holds bytes of the body must hold this claim.
+    /// The memory of a large response. Each chunk of the body must keep this claim.
     pub(crate) claim: Option<Arc<Claim>>,
     pub(crate) is_stream: bool,
 }

@@ -16,7 +16,7 @@ use std::vec::IntoIter;
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
-use raft::{RawNode, SnapshotStatus, StateRole};
+use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
 
 use super::peer_message::ReadContext;
 use super::raft_log::{RaftLog, Retention};
@@ -191,6 +191,14 @@ impl Consensus {
     /// Returns the last index that this leader knows every member to have.
     pub(crate) fn matched_by_all(&self) -> Index {
         Index(self.raw.raft.prs().iter().map(|(_, progress)| progress.matched).min().unwrap_or(0))
+    }
+
+    /// Returns whether a voter waits for a snapshot from this leader.
+    pub(crate) fn is_voter_awaiting_snapshot(&self) -> bool {
+        let peers = self.raw.raft.prs();
+        peers
+            .iter()
+            .any(|(id, it)| it.state == ProgressState::Snapshot && peers.conf().voters().contains(*id))
     }
 
     /// Returns whether the cluster has exactly one voter, which need not be this member.

@@ -45,6 +45,8 @@ pub struct Faults {
     pub drop_messages: Option<fn(&Bytes) -> bool>,
     /// The number of upcoming snapshot transfers that fail.
     pub failed_snapshots: usize,
+    /// The snapshots of these senders neither arrive nor fail.
+    pub hung_snapshots: BTreeSet<MemberId>,
     /// Changes the header of each snapshot on its way.
     pub change_snapshot_header: Option<fn(Bytes) -> Bytes>,
     /// A member that reports a fatal error is removed from the cluster. Otherwise the error causes a panic.
@@ -258,6 +260,9 @@ impl<L: Log> TestCluster<L> {
     }
 
     fn send_snapshot(&mut self, from: MemberId, to: MemberId, view: u64, header: Bytes) {
+        if self.faults.hung_snapshots.contains(&from) {
+            return;
+        }
         let has_path = match self.members[&from].node.status().relays.get(&to) {
             Some(&via) => self.can_reach(from, via) && self.can_reach(via, to),
             None => self.can_reach(from, to),

@@ -5,7 +5,8 @@
 //! of commits, which is that of the fastest quorum.
 //!
 //! Invariant: the leadership moves only if the other members are doing much better. If all disks are slow, or if the
-//! quorum needs this leader's disk, commits are slow too, and the leader stays.
+//! quorum needs this leader's disk, commits are slow too, and the leader stays. The exception is a hung disk from which a
+//! voter awaits a snapshot: only another leader can let that voter catch up.
 
 use std::time::Duration;
 
@@ -42,6 +43,8 @@ pub(crate) struct Stalls {
     slow_appends: Option<(u32, Time)>,
     /// The earliest time for another transfer. A leader accepts no writes while a transfer is pending.
     next_transfer: Time,
+    /// The earliest time at which commits show how the other members are doing.
+    comparable_at: Time,
 }
 
 impl Stalls {
@@ -56,7 +59,7 @@ impl Stalls {
         let timeout = replica.config.election_timeout();
         if self.commit_latency.pending.is_some_and(|(_, at)| now.since(at) >= timeout) {
             // After a stall of all disks, this member's disk may merely be the last to resume.
-            self.next_transfer = self.next_transfer.max(now + timeout);
+            self.comparable_at = now + timeout;
         }
         let commit = self.commit_latency.current(now);
         let slowest = self.slowest_commit.max(commit);
@@ -119,6 +122,13 @@ impl Stalls {
         if !replica.is_leader() || now < self.next_transfer || replica.consensus.is_resigning() {
             return None;
         }
+        let pace = self.pace(config);
+        if pace == Pace::LogHangs && replica.consensus.is_voter_awaiting_snapshot() {
+            return Some(Stall::LogHangs);
+        }
+        if now < self.comparable_at {
+            return None;
+        }
         let has_lasted = |(count, since): (u32, Time)| {
             count >= SLOW_APPENDS_MIN && now.since(since) >= 2 * config.election_timeout()
         };
@@ -128,7 +138,7 @@ impl Stalls {
             >= 2 * config.election_ticks
             && self.slowest_commit < config.heartbeat;
         let is_slow = self.slow_appends.is_some_and(has_lasted) || is_queued;
-        match self.pace(config) {
+        match pace {
             Pace::LogHangs
                 if is_outpaced(self.log_latency.current(now), self.commit_latency.current(now)) =>
             {

@@ -87,6 +87,24 @@ fn a_leader_with_a_hung_log_hands_over_and_reports_the_reason() {
 }
 
 #[test]
+fn a_leader_whose_disk_hangs_hands_over_if_the_quorum_awaits_its_snapshot() {
+    let (mut cluster, leader, behind) =
+        TestCluster::settled(3, |config| (config.catchup_entries, config.snapshot_count) = (2, 2));
+    cluster.faults.isolated.insert(behind);
+    for _ in 0..20 {
+        cluster.put(leader, "k", "v").unwrap();
+        cluster.run(Duration::from_millis(20));
+    }
+    cluster.faults.isolated.clear();
+    cluster.faults.hung_snapshots.insert(leader);
+    cluster.stall(leader, Task::Append);
+    cluster.send(leader, put("k", "stuck"));
+    cluster.run(Duration::from_secs(2));
+    assert_eq!(stalls(&cluster), [Stall::LogHangs]);
+    cluster.put(behind, "k", "served").unwrap();
+}
+
+#[test]
 fn a_leader_that_cannot_apply_hands_over_only_to_a_member_that_can() {
     for healthy in [0, 1] {
         let (mut cluster, leader, _) = TestCluster::settled(3, |config| config.unflushed_bytes_max = 10_000);

@@ -32,6 +32,7 @@ mod maintenance;
 mod median;
 pub mod options;
 mod range_rows;
+pub mod recorded;
 pub mod report;
 pub mod runner;
 pub mod scenario;

@@ -12,6 +12,7 @@ use cairn_benches::compare::{CompareOptions, compare};
 use cairn_benches::error::BenchError;
 use cairn_benches::load;
 use cairn_benches::options::{Consistency, HttpCall, Kind, LoadOptions};
+use cairn_benches::recorded::{Pods, Replay};
 use cairn_benches::scenario::{Big, HalfOpen, Lists, Overload, Stalls};
 use cairn_benches::steady::{ArchiveCost, ArchivePoints, ArchiveRestore, Scale, Soak, SteadyOptions};
 use cairn_benches::table::{TableOptions, table};
@@ -140,6 +141,10 @@ enum Scenario {
     Soak(Soak),
     /// Scenario: the steady load on a large database; measures start, memory, backup and a new member.
     Scale(Scale),
+    /// Scenario: replays recorded writes on three members; measures their bytes and the CPU time of writes and reads.
+    Replay(Replay),
+    /// Scenario: three members with 30 GB of recorded pods, through a restart, a backup and a new member.
+    Pods(Pods),
     /// Scenario: gets and updates that miss all caches, on disks with slow reads; requires root.
     Cold(Cold),
     /// Scenario: restores random points of an archive after leader kills and an outage; requires weed.
@@ -233,6 +238,8 @@ async fn run_scenario(scenario: Scenario) -> Result<u64, BenchError> {
         Scenario::ArchiveRestore(scenario) => scenario.run(&binary).await?,
         Scenario::Cold(scenario) => scenario.run(&binary).await?,
         Scenario::Scale(scenario) => scenario.run(&binary).await?,
+        Scenario::Replay(scenario) => scenario.run(&binary).await?,
+        Scenario::Pods(scenario) => scenario.run(&binary).await?,
     };
     println!("{figures}PASSED");
     Ok(0)

@@ -112,6 +112,18 @@ pub struct PutRequest {
     pub prev_kv: bool,
     pub ignore_value: bool,
     pub ignore_lease: bool,
+    #[serde(skip)]
+    pub compressed: Compressed,
+}
+
+/// The stored form of a put's value, if the put comes from a log entry that has it. It does not count in a comparison.
+#[derive(Clone, Debug, Default, Eq)]
+pub struct Compressed(pub(crate) Option<Bytes>);
+
+impl PartialEq for Compressed {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 /// The response to a put.
@@ -502,4 +514,7 @@ pub struct StatusResponse {
     pub is_learner: bool,
     /// The target version of the downgrade in progress.
     pub downgrade: Option<String>,
+    /// The bytes that would be in use without compression, if the cluster compresses.
+    #[serde(skip)]
+    pub db_size_plain: Option<u64>,
 }

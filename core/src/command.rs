@@ -5,6 +5,7 @@
 //! | 1 | [`CommandId`], [`Op`] | every command that release 0.1.0 can apply |
 //! | 2 | [`CommandId`], [`Caller`], [`Op`] | commands of a [`Feature`], and callers that the ID does not imply |
 //! | 3 | as format 2, then etcd's entry, which may begin with its origin, and their length as a big-endian `u32` | the entries of a transition from etcd |
+//! | 4 | as format 2, then the plain lengths of the values | puts with [compressed](crate::compression) values |
 //!
 //! Format 2 appears only once every member supports it: a feature needs that support, and only authentication
 //! introduces such callers.
@@ -12,6 +13,7 @@
 //! Invariant: applying a command is a pure function of the command and the replicated state. Nothing here
 //! depends on a member's clock, configuration or identity.
 
+mod compressed;
 pub(crate) mod lineage;
 
 use bytes::Bytes;
@@ -33,6 +35,8 @@ const FORMAT_BASE: u8 = 1;
 const FORMAT_CALLER: u8 = 2;
 /// The format with etcd's entry.
 const FORMAT_ETCD: u8 = 3;
+/// The format with compressed values.
+const FORMAT_COMPRESSED: u8 = 4;
 /// The tag of the protobuf field in which etcd's entry may begin with its [`EtcdOrigin`]: field 15, with four bytes. Release
 /// 0.2.0 skips the field, but would not recognize an ID with an origin.
 const ORIGIN_TAG: u8 = 15 << 3 | 5;
@@ -202,6 +206,9 @@ impl Op {
             Self::Migrate(MigrationOp::Switch(_)) => Some(Feature::MigrationSwitch),
             Self::Migrate(_) => Some(Feature::Migration),
             Self::Prefix(_) => Some(Feature::Prefixes),
+            // A member that was restored by an older tool than its peers learns of the feature in this way.
+            Self::Put(put) if put.compressed.0.is_some() => Some(Feature::Compression),
+            Self::Txn(txn) if compressed::has_any(txn) => Some(Feature::Compression),
             _ => None,
         }
     }
@@ -220,6 +227,26 @@ impl Op {
         match self {
             Self::Txn(txn) | Self::Prefix(PrefixOp::Write { txn, .. }) => Some(txn),
             _ => None,
+        }
+    }
+
+    fn puts_mut(&mut self) -> Vec<&mut PutRequest> {
+        match self {
+            Self::Put(put) => vec![put],
+            other => other.txn_mut().map(compressed::puts_of).unwrap_or_default(),
+        }
+    }
+
+    /// Estimates the encoded size of the keys and values.
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Put(put) => put.key.len() + put.value.len(),
+            Self::Txn(txn) | Self::Prefix(PrefixOp::Write { txn, .. }) => {
+                txn.bytes() + STEP_BYTES * (txn.compare.len() + txn.success.len() + txn.failure.len())
+            }
+            Self::Migrate(op) => op.bytes(),
+            Self::V2(op) => op.command.bytes(),
+            _ => 0,
         }
     }
 }
@@ -252,20 +279,18 @@ impl Command {
 
     /// Encodes the command in the oldest format that can represent it.
     pub fn encode(&self) -> Vec<u8> {
-        let values = match &self.op {
-            Op::Put(put) => put.key.len() + put.value.len(),
-            Op::Txn(txn) | Op::Prefix(PrefixOp::Write { txn, .. }) => {
-                txn.bytes() + STEP_BYTES * (txn.compare.len() + txn.success.len() + txn.failure.len())
-            }
-            Op::Migrate(op) => op.bytes(),
-            Op::V2(op) => op.command.bytes(),
-            _ => 0,
-        };
+        let values = self.op.bytes();
         if self.features().next().is_none() && self.caller == self.id.caller() {
             encode(FORMAT_BASE, &(&self.id, &self.op), values)
         } else {
             encode(FORMAT_CALLER, self, values)
         }
+    }
+
+    /// Encodes the command with compressed values, if any of them shrinks. The cluster must use [`Feature::Compression`].
+    pub fn encode_compressed(mut self) -> Option<Bytes> {
+        let lens = compressed::compress(self.op.puts_mut())?;
+        Some(encode(FORMAT_COMPRESSED, &(&self, &lens), self.op.bytes()).into())
     }
 
     /// Encodes the command together with the entry of etcd that it was translated from. A leader passes that entry on
@@ -310,7 +335,12 @@ impl Command {
                     ..command
                 })
             }
-            _ => Err(format!("command format {format}, this version reads up to {FORMAT_ETCD}")),
+            FORMAT_COMPRESSED => {
+                let (mut command, lens): (Self, Vec<usize>) = decode(body)?;
+                compressed::decompress(command.op.puts_mut(), &lens).map_err(|error| error.to_string())?;
+                Ok(command)
+            }
+            _ => Err(format!("command format {format}, this version reads up to {FORMAT_COMPRESSED}")),
         }
     }
 

@@ -201,6 +201,8 @@ errors! {
         PrefixInvalid = InvalidArgument, "etcdserver: a prefix may have 1024 bytes, and needs at least one for a limit";
         TooManyPrefixes = FailedPrecondition, "etcdserver: 10000 prefixes have limits or holds already";
         OutsideHold = InvalidArgument, "etcdserver: a revert may name only single keys of its prefix";
+        /// A write has taken effect nevertheless, as on etcd.
+        ResponseTooLarge = ResourceExhausted, "grpc: trying to send message larger than max (2147483647)";
     }
 }
 

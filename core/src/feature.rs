@@ -29,11 +29,13 @@ pub enum Feature {
     UnnamedTypes,
     /// The limits and the holds of prefixes.
     Prefixes,
+    /// Compressed values, and the compact format of the database.
+    Compression,
 }
 
 impl Feature {
     /// All features that this version supports.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Auth,
         Self::V2,
         Self::Migration,
@@ -43,6 +45,7 @@ impl Feature {
         Self::Converted,
         Self::UnnamedTypes,
         Self::Prefixes,
+        Self::Compression,
     ];
 
     /// Returns the name that members announce and that the database records.
@@ -57,6 +60,7 @@ impl Feature {
             Self::Converted => "converted",
             Self::UnnamedTypes => "unnamed-types",
             Self::Prefixes => "prefixes",
+            Self::Compression => "compression",
         }
     }
 
@@ -64,7 +68,7 @@ impl Feature {
     /// for the one that excludes etcd.
     pub fn is_common(self) -> bool {
         match self {
-            Self::Converted | Self::Prefixes => false,
+            Self::Converted | Self::Prefixes | Self::Compression => false,
             Self::Auth
             | Self::V2
             | Self::Migration
@@ -100,7 +104,7 @@ mod tests {
         let all = BTreeSet::from(Feature::ALL);
         assert_eq!(
             Feature::announce(&all),
-            "auth,v2,migration,revision-bump,migration-switch,transition,converted,unnamed-types,prefixes"
+            "auth,v2,migration,revision-bump,migration-switch,transition,converted,unnamed-types,prefixes,compression"
         );
         assert_eq!(Feature::announced(&Feature::announce(&all)), all);
         assert_eq!(Feature::announced("later, v2"), BTreeSet::from([Feature::V2]));

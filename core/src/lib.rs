@@ -41,6 +41,7 @@ pub mod bolt;
 pub mod caller;
 pub mod cluster;
 pub mod command;
+pub mod compression;
 pub mod decode;
 pub mod disk;
 pub mod error;

@@ -7,7 +7,7 @@ use std::num::NonZeroU16;
 use std::path::PathBuf;
 
 use cairn_harness::client::{prefix_range, retry};
-use cairn_harness::{Binary, Cluster};
+use cairn_harness::{Binary, Cluster, programs};
 use cairn_jepsen::scenario::{Accidents, BlockDamage, Check, Environment, Leasing, OddRequests, Upgrade};
 use tokio::sync::RwLock;
 
@@ -30,6 +30,43 @@ async fn the_last_release_upgrades_and_downgrades_under_load() {
     let scenario =
         Upgrade { old, writers: 8, watchers: 3, leases: 3, fail_ms: TIMEOUT_MS, between: 200, seed: 6 };
     passes(scenario.run(&binary()).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upgraded_cluster_compresses_only_after_the_command() {
+    let _shared = MACHINE.read().await;
+    let (old, value) = (releases().remove(0), "value".repeat(100_000));
+    let mut cluster = Cluster::start(&old, 3, &[]).unwrap();
+    let url = cluster.client_url(0);
+    let ctl = |line: &str| {
+        let mut command = programs::command(programs::cairnctl().unwrap());
+        programs::run(command.args(["--endpoints", &url]).args(line.split(' '))).unwrap().into_result()
+    };
+    for index in 0..3 {
+        assert!(ctl("compression enable").is_err());
+        cluster.members[index].terminate().unwrap();
+        cluster.members[index].binary = binary().path;
+        cluster.members[index].start().unwrap();
+        let client = cluster.client(index);
+        retry("write a plain value", || client.put("key", &value)).await.unwrap();
+    }
+    assert!(ctl("compression status").unwrap().contains("off, 1.5 MB stored"));
+    assert!(ctl("doctor").unwrap_or_else(|text| text).contains("cairnctl compression enable"));
+    ctl("compression enable").unwrap();
+    ctl("defrag").unwrap();
+    let status = ctl("compression status").unwrap();
+    assert!(status.contains(" kB stored, 1.5 MB plain"), "{status}");
+    let hashes = ctl("endpoint hashkv --cluster").unwrap();
+    let hashes = Vec::from_iter(hashes.lines().map(|line| line.split(", ").nth(1)));
+    assert_eq!(hashes, [hashes[0]; 3]);
+
+    cluster.kill_all();
+    cluster.members[0].binary = old;
+    cluster.members[0].spawn().unwrap().wait_for_log("a later release has written it").unwrap();
+    cluster.kill_all();
+    cluster.members[0].binary = binary().path;
+    cluster.start_all().unwrap();
+    assert_eq!(ctl("get key --print-value-only").unwrap().trim(), value);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -29,3 +29,11 @@ pub fn log_uniform(rng: &mut Rng, min: u64, max: u64) -> u64 {
 pub fn sometimes(rng: &mut Rng, max: u64) -> u64 {
     if rng.chance(1, 2) { 0 } else { 1 + rng.below(max) }
 }
+
+/// Returns random letters and digits, and then dots, so that a long text compresses by a fifth or so. They depend only on `seed`.
+pub fn noise(seed: u64, len: usize) -> String {
+    const SYMBOLS: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+    let mut rng = Rng::new(seed);
+    let symbols = (0..len - len / 4).map(|_| char::from(SYMBOLS[rng.below(SYMBOLS.len() as u64) as usize]));
+    symbols.chain(std::iter::repeat_n('.', len / 4)).collect()
+}

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_harness::client::{Client, Watch, prefix_range, prefix_watcher, revision};
 use cairn_harness::figures::{Figures, ms};
-use cairn_harness::{Binary, Cluster, Deadline, Error, Result, Signal, TIMEOUT, signal};
+use cairn_harness::{Binary, Cluster, Deadline, Error, Result, Signal, TIMEOUT, random_text, signal};
 
 use super::shared::{LatencyBound, baseline, load_keys};
 
@@ -137,7 +137,7 @@ impl Stalls {
     /// Returns the slowest put while a watcher replays large values.
     async fn watch_large(&self, cluster: &Cluster) -> Result<Duration> {
         let url = leader_url(cluster).await?;
-        let value = "v".repeat(1_200_000);
+        let value = random_text(1_200_000);
         let client = Client::new(&url, LONG_TIMEOUT);
         let mut first = 0;
         for number in 0..self.large_values {

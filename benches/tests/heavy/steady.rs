@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cairn_benches::access::AccessOptions;
+use cairn_benches::recorded::{Pods, Replay};
 use cairn_benches::security::Security;
 use cairn_benches::steady::{Scale, Soak, SteadyOptions};
 use cairn_harness::Binary;
@@ -72,4 +73,19 @@ async fn a_scale_run_checks_the_free_space_and_adds_a_member() {
     let scale: Scale = parse("--gigabytes 0.003 --rate 200 --duration 0.1 --compaction-interval 0.1");
     let figures = scale.run(&binary).await.unwrap().to_string();
     assert!(figures.contains("backup: time") && figures.contains("new member: time"), "{figures}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recording_is_replayed_and_fills_a_cluster() {
+    let _machine = MACHINE.lock().await;
+    let (binary, file) = (Binary::under_test().unwrap(), tempfile::NamedTempFile::new().unwrap());
+    let (key, value) = (b"/registry/pods/a/b", [b'v'; 12_000]);
+    let lens = [key.len(), value.len()].map(|len| (len as u32).to_le_bytes());
+    std::fs::write(&file, [lens.as_flattened(), key, &value].concat()).unwrap();
+    let path = file.path().display();
+    let figures = parse::<Replay>(&path.to_string()).run(&binary).await.unwrap().to_string();
+    assert!(figures.contains("CPU per listed key"), "{figures}");
+    let pods: Pods = parse(&format!("{path} --gigabytes 0.01 --duration 0.3"));
+    let figures = pods.run(&binary).await.unwrap().to_string();
+    assert!(figures.contains("new member: time"), "{figures}");
 }

@@ -63,7 +63,7 @@ impl Backend for MemBackend {
 
     fn size(&self) -> Size {
         let bytes = self.state().bytes;
-        Size { total: bytes, in_use: bytes }
+        Size { total: bytes, in_use: bytes, saved: 0 }
     }
 }
 

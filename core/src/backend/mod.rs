@@ -22,6 +22,9 @@ pub mod overlay;
 pub(crate) mod small_bytes;
 pub mod tree;
 
+/// The first byte of a *compact* row of the history or the index. Only a cluster that compresses writes such rows.
+pub(crate) const COMPACT_ROW: u8 = 3;
+
 /// The tables of the database. Keys are ordered bytewise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
@@ -74,6 +77,24 @@ impl Table {
         self > Table::Meta
     }
 
+    /// Returns whether a row has the compact format. From the first such row on, the engine uses its own compact format.
+    pub(crate) fn is_compact_row(self, row: &[u8]) -> bool {
+        matches!(self, Table::History | Table::Index) && row.first() == Some(&COMPACT_ROW)
+    }
+
+    /// Returns the bytes that the compression of a row's value saves. A compact row of the history has them next.
+    pub(crate) fn saved_bytes(self, row: &[u8]) -> u32 {
+        match (self, row) {
+            (Table::History, &[COMPACT_ROW, a, b, c, d, ..]) => u32::from_le_bytes([a, b, c, d]),
+            _ => 0,
+        }
+    }
+
+    /// Returns whether the keys contain clients' keys, whose neighbours often share a long prefix.
+    fn has_client_keys(self) -> bool {
+        matches!(self, Table::Index | Table::LeaseKeys)
+    }
+
     /// Returns whether new rows always sort after all existing rows.
     fn is_append_only(self) -> bool {
         self == Table::History
@@ -97,6 +118,15 @@ pub struct Size {
     pub total: u64,
     /// The part of the file that holds data.
     pub in_use: u64,
+    /// The bytes that the compression of values saves.
+    pub saved: u64,
+}
+
+impl Size {
+    /// Returns the bytes that would be in use if no value were compressed.
+    pub fn plain(&self) -> u64 {
+        self.in_use.saturating_add(self.saved)
+    }
 }
 
 /// A key and its value, or a read error.

@@ -93,13 +93,12 @@ pub fn put_key_value(out: &mut Vec<u8>, kv: KeyValueRef<'_>) {
     put_int(out, 6, kv.lease);
 }
 
-/// Returns the length of the output of [`encode_key_value`].
-pub fn key_value_len(kv: KeyValueRef<'_>) -> usize {
+/// Returns the length of the output of [`encode_key_value`], if the value has `value_len` bytes.
+pub fn key_value_len(kv: KeyValueRef<'_>, value_len: usize) -> usize {
     let number = |number: i64| if number == 0 { 0 } else { 1 + varint_len(number as u64) };
-    let bytes =
-        |bytes: &[u8]| if bytes.is_empty() { 0 } else { 1 + varint_len(bytes.len() as u64) + bytes.len() };
+    let bytes = |len: usize| if len == 0 { 0 } else { 1 + varint_len(len as u64) + len };
     let numbers = [kv.create_revision, kv.mod_revision, kv.version, kv.lease];
-    bytes(kv.key) + bytes(kv.value) + numbers.into_iter().map(number).sum::<usize>()
+    bytes(kv.key.len()) + bytes(value_len) + numbers.into_iter().map(number).sum::<usize>()
 }
 
 fn varint_len(number: u64) -> usize {

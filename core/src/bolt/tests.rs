@@ -235,7 +235,7 @@ fn rows_have_the_bytes_that_etcd_stored() {
         (kv("gone", "", 0, 0, 0, 0), b"\n\x04gone"),
     ] {
         assert_eq!(rows::encode_key_value(&kv), bytes);
-        assert_eq!(rows::key_value_len((&kv).into()), bytes.len());
+        assert_eq!(rows::key_value_len((&kv).into(), kv.value.len()), bytes.len());
         assert_eq!(rows::decode_key_value(&Bytes::copy_from_slice(bytes)), Ok(kv));
     }
 
@@ -312,7 +312,11 @@ fn the_computed_row_length_equals_the_encoded_length() {
                 lease: number,
                 ..KeyValue::default()
             };
-            assert_eq!(rows::key_value_len((&kv).into()), rows::encode_key_value(&kv).len(), "{number}");
+            assert_eq!(
+                rows::key_value_len((&kv).into(), kv.value.len()),
+                rows::encode_key_value(&kv).len(),
+                "{number}"
+            );
         }
     }
 }

@@ -91,7 +91,15 @@ pub trait Rows {
     fn for_each_length(&self, bucket: &str, each: &mut EachLength<'_>) -> Result<(), WriteError> {
         self.for_each(bucket, &mut |key, value| each(key, value.len()))
     }
+
+    /// Returns the bytes that the file has at [`NOTE_OFFSET`].
+    fn note(&self) -> &'static [u8] {
+        &[]
+    }
 }
+
+/// A place in the first page that bbolt does not read. A note there changes no row and no hash.
+pub const NOTE_OFFSET: usize = 256;
 
 /// The computed layout of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +127,9 @@ impl Plan {
     /// # Errors
     /// The source or the sink failed, or the rows differ from the first pass.
     pub fn write(&self, buckets: &[&str], rows: &dyn Rows, sink: &mut Sink<'_>) -> Result<(), WriteError> {
-        sink(&self.meta_page(0, TRANSACTION))?;
+        let mut first = self.meta_page(0, TRANSACTION);
+        first[NOTE_OFFSET..][..rows.note().len()].copy_from_slice(rows.note());
+        sink(&first)?;
         sink(&self.meta_page(1, TRANSACTION - 1))?;
         sink(&page_header(FREELIST_PAGE, FLAG_FREELIST, 0, PAGE_SIZE))?;
         let written = Layout { next: FIRST_PAGE, sink: Some(sink) }.build(buckets, rows)?;

@@ -18,6 +18,7 @@ fn released() -> Vec<(Op, &'static str)> {
         prev_kv: true,
         ignore_value: false,
         ignore_lease: true,
+        ..PutRequest::default()
     };
     let delete = DeleteRangeRequest { key: "a".into(), range_end: "b".into(), prev_kv: true };
     let compare = Compare {
@@ -107,9 +108,28 @@ fn the_user_is_encoded_with_the_command() {
 }
 
 #[test]
+fn only_the_values_that_shrink_are_compressed() {
+    let put = |value: String| PutRequest { key: "k".into(), value: value.into(), ..PutRequest::default() };
+    let command = |op| Command { id: ID, caller: Caller::Anonymous, op };
+    assert_eq!(command(Op::Put(put("short".into()))).encode_compressed(), None);
+    let branch = || vec![RequestOp::Put(put("short".into())), RequestOp::Put(put("a".repeat(800)))];
+    let nested = RequestOp::Txn(TxnRequest { failure: branch(), ..TxnRequest::default() });
+    let txn = command(Op::Txn(TxnRequest { success: branch(), failure: vec![nested], compare: Vec::new() }));
+    let encoded = txn.clone().encode_compressed().unwrap();
+    assert!(encoded[0] == 4 && encoded.ends_with(b"\x04\0\xfb\x20\x03\0\xfb\x20\x03") && encoded.len() < 300);
+    let mut decoded = Command::decode(&encoded).unwrap();
+    assert_eq!(decoded, txn);
+    assert_eq!((txn.op.feature(), decoded.op.feature()), (None, Some(Feature::Compression)));
+    let stored = decoded.op.puts_mut().into_iter().map(|put| put.compressed.0.as_ref().map(Bytes::len));
+    assert_eq!(Vec::from_iter(stored), [None, Some(100), None, Some(100)]);
+    let longer = [&encoded[..encoded.len() - 1], b"\x04"].concat();
+    assert_eq!(Command::decode(&longer).unwrap_err(), "a compressed value cannot be decoded");
+}
+
+#[test]
 fn malformed_commands_are_rejected() {
     assert_eq!(Command::decode(&[]).unwrap_err(), "the command is empty");
-    assert_eq!(Command::decode(&[4, 1, 2, 3]).unwrap_err(), "command format 4, this version reads up to 3");
+    assert_eq!(Command::decode(&[5, 1, 2, 3]).unwrap_err(), "command format 5, this version reads up to 4");
     let encoded = Command { id: ID, caller: Caller::Anonymous, op: Op::Compact { revision: 1 } }.encode();
     assert!(Command::decode(&encoded[..encoded.len() - 1]).is_err());
     assert_eq!(

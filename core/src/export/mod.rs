@@ -24,11 +24,15 @@ use crate::mvcc::{META_COMPACTED, StoreView};
 use crate::state::{META_ETCD_VERSION, applied_position, decode_alarms};
 use crate::types::{KeyValueRef, MemberId, Revision};
 
+/// The [note](Rows::note) in the snapshot of a cluster that compresses. Its restore compresses too.
+pub const COMPRESSES: &[u8; 8] = b"CAIRNZIP";
+
 /// A store view as etcd rows. Small buckets are decoded once; keys and leases are read again on each pass.
 pub struct Snapshot {
     view: StoreView,
     small: BTreeMap<&'static str, BTreeMap<Vec<u8>, Vec<u8>>>,
     auth_enabled: bool,
+    compresses: bool,
     /// `None` if the v2 API has never been used.
     v2: Option<v2::Header>,
     etcd_version: Option<String>,
@@ -102,7 +106,14 @@ impl Snapshot {
             put("alarm", &rows::alarm_key(alarm.member_id, alarm.alarm), &[]);
         }
         prefixes::export(&view, |key, value| put(prefixes::BUCKET, key, value))?;
-        Ok(Self { view, small, auth_enabled: auth.is_enabled(), v2, etcd_version })
+        Ok(Self {
+            compresses: view.compresses()?,
+            view,
+            small,
+            auth_enabled: auth.is_enabled(),
+            v2,
+            etcd_version,
+        })
     }
 
     /// Leaves the v2 data out if only the v2 API has authentication enabled, because any caller of the v3 API may
@@ -129,20 +140,29 @@ fn damaged(table: Table, key: &[u8], what: &str) -> Fatal {
     Fatal::corrupt(format!("the state database's row {} of {table:?} is damaged: {what}", key.escape_ascii()))
 }
 
-/// Calls `each` for every history row, with its key in etcd's `key` bucket and the change.
-fn for_each_change(
-    view: &StoreView,
-    mut each: impl FnMut(&[u8], KeyValueRef<'_>) -> Result<(), WriteError>,
-) -> Result<(), WriteError> {
-    let (mut key, mut result) = (Vec::new(), Ok(()));
-    let scanned = view.scan_history(&mut |revision, tombstone, kv| {
-        key.clear();
-        rows::put_revision_key(&mut key, revision, tombstone);
-        result =
-            each(&key, if tombstone { KeyValueRef { key: kv.key, ..KeyValueRef::default() } } else { kv });
-        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    });
-    scanned.map_err(WriteError::Source).and(result)
+/// Passes changes on as the rows of etcd's `key` bucket, until that fails.
+#[derive(Default)]
+struct KeyRows {
+    key: Vec<u8>,
+    error: Option<WriteError>,
+}
+
+impl KeyRows {
+    fn pass(
+        &mut self,
+        (revision, tombstone, kv): (Revision, bool, KeyValueRef<'_>),
+        each: impl FnOnce(&[u8], KeyValueRef<'_>) -> Result<(), WriteError>,
+    ) -> ControlFlow<()> {
+        self.key.clear();
+        rows::put_revision_key(&mut self.key, revision, tombstone);
+        let kv = if tombstone { KeyValueRef { key: kv.key, ..KeyValueRef::default() } } else { kv };
+        self.error = each(&self.key, kv).err();
+        if self.error.is_none() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    }
+
+    fn finish(self, scanned: Result<(), Fatal>) -> Result<(), WriteError> {
+        scanned.map_err(WriteError::Source).and(self.error.map_or(Ok(()), Err))
+    }
 }
 
 impl Rows for Snapshot {
@@ -150,18 +170,29 @@ impl Rows for Snapshot {
         if bucket != "key" {
             return self.for_each(bucket, &mut |key, value| each(key, value.len()));
         }
-        for_each_change(&self.view, |key, kv| each(key, rows::key_value_len(kv)))
+        let mut keys = KeyRows::default();
+        let scanned = self.view.scan_lengths(|at, tombstone, kv, len| {
+            keys.pass((at, tombstone, kv), |key, kv| each(key, rows::key_value_len(kv, len)))
+        });
+        keys.finish(scanned)
+    }
+
+    fn note(&self) -> &'static [u8] {
+        if self.compresses { COMPRESSES } else { &[] }
     }
 
     fn for_each(&self, bucket: &str, each: &mut EachRow<'_>) -> Result<(), WriteError> {
         match bucket {
             "key" => {
-                let mut value = Vec::new();
-                for_each_change(&self.view, |key, kv| {
-                    value.clear();
-                    rows::put_key_value(&mut value, kv);
-                    each(key, &value)
-                })
+                let (mut keys, mut value) = (KeyRows::default(), Vec::new());
+                let scanned = self.view.scan_history(&mut |at, tombstone, kv| {
+                    keys.pass((at, tombstone, kv), |key, kv| {
+                        value.clear();
+                        rows::put_key_value(&mut value, kv);
+                        each(key, &value)
+                    })
+                });
+                keys.finish(scanned)
             }
             "lease" => {
                 for row in self.view.rows(Some((Table::Leases, Bytes::new()))) {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::record::{IndexRow, Record};
+use super::record::{IndexRow, RecordRef, StoredValue};
 use crate::backend::tree::{Gap, Remains};
 use crate::types::Revision;
 
@@ -40,12 +40,14 @@ impl Fragments {
     /// Returns the value that an index row describes.
     pub(super) fn value(&self, key: &[u8], row: &IndexRow) -> Option<Bytes> {
         let (leaf, start) = self.0.get(&row.latest)?;
-        let record = Record::decode(&row.latest.to_bytes(), &leaf.slice(start + START_BYTES..)).ok()?;
-        let len = row.value_len as usize;
-        if record.key != key || record.value.len() < len {
-            return None;
-        }
-        let end = leaf.len() - record.value.len() + len;
+        let revision = row.latest.to_bytes();
+        let record = RecordRef::decode(&revision, &leaf[start + START_BYTES..]).ok()?;
+        let len = (row.value_len as usize).checked_sub(record.value.saved)?;
+        let value = StoredValue {
+            bytes: record.value.bytes.get(..len).filter(|_| record.key == key)?,
+            ..record.value
+        };
+        let end = leaf.len() - record.value.bytes.len() + len;
         let blocks = start / BLOCK..=(end - 1) / BLOCK;
         let is_zeros = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
         let lost: Vec<_> = (0..).zip(leaf.chunks(BLOCK)).filter(|(_, block)| is_zeros(block)).collect();
@@ -61,7 +63,7 @@ impl Fragments {
         } else {
             lost.iter().all(|(number, _)| !blocks.contains(number))
         };
-        is_intact.then(|| record.value.slice(..len))
+        Some(is_intact.then(|| value.plain(&revision))?.ok()?.into_owned().into())
     }
 
     /// Returns whether each block of `leaf` before block `end` has the start of a row.

@@ -54,12 +54,12 @@ fn hash_of(parts: &[Checksum]) -> u32 {
 }
 
 /// Encodes a row as etcd stores it: a 17-byte key (18 for a tombstone) and the protobuf value.
-fn etcd_row(out: &mut Vec<u8>, revision: Revision, record: &RecordRef<'_>) {
+fn etcd_row(out: &mut Vec<u8>, revision: Revision, record: &RecordRef<'_>, value: &[u8]) {
     let tombstone = record.meta.tombstone;
     let kv = if tombstone {
         KeyValueRef { key: record.key, ..KeyValueRef::default() }
     } else {
-        record.key_value(revision.main)
+        record.key_value(revision.main, value)
     };
     out.clear();
     put_revision_key(out, revision, tombstone);
@@ -142,7 +142,8 @@ impl StoreView {
                 .ok_or_else(|| corrupt(Table::History, key, "the key is not a revision"))?;
             let record = RecordRef::decode(key, row)?;
             if at.main > compacted || self.is_live(record.key, at, live_at)? {
-                etcd_row(&mut out, at, &record);
+                let value = record.value.plain(key)?;
+                etcd_row(&mut out, at, &record, &value);
                 sum = Checksum { crc: crc32c::crc32c_append(sum.crc, &out), bytes: sum.bytes + out.len() };
             }
             Ok(ControlFlow::Continue(()))

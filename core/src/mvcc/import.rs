@@ -11,10 +11,11 @@
 use bytes::Bytes;
 
 use super::external_sort::{Merge, Scratch, SortedRow, Sorter};
-use super::meta::{META_COMPACT_REVISION, META_COMPACTED, META_KEYS, META_REVISION, meta_row};
+use super::meta::{META_COMPACT_REVISION, META_COMPACTED, META_KEYS, META_REVISION, is_compact, meta_row};
 use super::record::{IndexRow, Meta, Record};
 use super::store::lease_key;
 use crate::backend::{Backend, Batch, Table};
+use crate::compression;
 use crate::disk::DiskFile;
 use crate::error::Fatal;
 use crate::feature::Feature;
@@ -44,7 +45,7 @@ impl Writer<'_> {
     }
 }
 
-/// An import into a backend that has no keys yet.
+/// An import into a backend that has no keys yet. It compresses if the backend records that feature.
 #[derive(Debug)]
 pub struct Import<'a> {
     backend: &'a dyn Backend,
@@ -106,6 +107,7 @@ impl<'a> KeyPass<'a> {
     /// The scratch file or the backend failed.
     pub fn finish(self) -> Result<HistoryPass<'a>, Fatal> {
         let mut writer = Writer { backend: self.backend, batch: Batch::default(), bytes: 0 };
+        let is_compact = is_compact(&*self.backend.view()?)?;
         let mut before = Sorter::new(self.scratch);
         let mut leases = Sorter::new(self.scratch);
         let mut keys = 0;
@@ -133,7 +135,7 @@ impl<'a> KeyPass<'a> {
             if row.meta.lease != 0 {
                 leases.push(&lease_key(row.meta.lease, &key), &[])?;
             }
-            writer.add(Table::Index, key, row.encode().to_bytes())?;
+            writer.add(Table::Index, key, row.encode(is_compact).to_bytes())?;
         }
         let mut leases = leases.finish()?;
         while let Some(row) = leases.next()? {
@@ -146,6 +148,7 @@ impl<'a> KeyPass<'a> {
             last: self.last,
             written: Revision::new(0, 0),
             keys,
+            is_compact,
         })
     }
 }
@@ -212,6 +215,7 @@ pub struct HistoryPass<'a> {
     last: Revision,
     written: Revision,
     keys: i64,
+    is_compact: bool,
 }
 
 impl HistoryPass<'_> {
@@ -238,7 +242,11 @@ impl HistoryPass<'_> {
         };
         let meta = ChangeSummary::new(at, tombstone, kv).meta(prev);
         let value: &[u8] = if tombstone { &[] } else { &kv.value };
-        self.writer.add(Table::History, key, Record::encode(&kv.key, value, &meta))
+        let row = match self.is_compact.then(|| compression::compress(value)).flatten() {
+            Some(stored) => Record::encode_compressed(&kv.key, &stored, value.len(), &meta),
+            None => Record::encode(&kv.key, value, &meta),
+        };
+        self.writer.add(Table::History, key, row)
     }
 
     /// Finishes the import at `revision`, which must be at least the last change's revision. `compacted`

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::record::corrupt;
 use crate::backend::{Table, View};
 use crate::error::Fatal;
+use crate::feature::Feature;
 
 /// The [`Table::Meta`] key of the current revision. This value and those below are 8 bytes big-endian.
 pub const META_REVISION: &[u8] = b"revision";
@@ -27,4 +28,9 @@ pub(super) fn meta_number(view: &dyn View, key: &[u8]) -> Result<Option<i64>, Fa
 
 pub(super) fn meta_row(key: &'static [u8], number: i64) -> (Bytes, Option<Bytes>) {
     (Bytes::from_static(key), Some(Bytes::copy_from_slice(&number.to_be_bytes())))
+}
+
+/// Returns whether new rows get the compact format.
+pub(super) fn is_compact(view: &dyn View) -> Result<bool, Fatal> {
+    Ok(view.get(Table::Features, Feature::Compression.name().as_bytes())?.is_some())
 }

@@ -10,12 +10,12 @@
 //! - `prefetch`: the reads of a command, ahead of applying it.
 //! - `readers`: the readers that hold a view while they wait.
 //! - `select`: row selection and value reads for a range.
-//! - `first_changes`: a shortcut to old versions.
+//! - `trail`, `first_changes`: the shortcuts to recent versions, and to older ones.
 //! - `key_count`: the number of keys that a page does not return.
 //! - `slices`: responses too large to hold in memory.
 //! - `browse`, `scan`: queries for the key browser, and scans of the whole store.
 //! - `readable`: the changes that clients can read, for a comparison with another store.
-//! - `compact`: physical removal of old revisions.
+//! - `compact`, `defragment`: physical removal of old revisions, and the copy that compresses older values.
 //! - `import`, `external_sort`: building a store from another store's changes.
 //! - `salvage`, `logged_puts`: building a store from a damaged database.
 //! - `hash`: etcd's HashKV.
@@ -29,6 +29,7 @@ mod check;
 mod compact;
 mod count;
 mod counts;
+mod defragment;
 mod external_sort;
 mod first_changes;
 mod fragments;
@@ -49,6 +50,7 @@ mod scan;
 mod select;
 mod slices;
 mod store;
+mod trail;
 mod txn;
 mod view;
 
@@ -59,6 +61,7 @@ pub use check::{
 pub(crate) use check::{puts_of, version_cost};
 pub use compact::{Compaction, CompactionPass, compact_rows};
 pub use counts::StoreCounts;
+pub use defragment::defragment;
 pub use hash::{CompactedHash, HASH_METHOD, HashKv};
 pub use import::{HistoryPass, Import, KeyPass};
 pub use large::has_ranges;
@@ -76,6 +79,8 @@ pub use view::{Change, Changes, HistoryLimits, RangeOutcome, StoreRow, StoreView
 
 pub use crate::backend::overlay::Pending;
 
+#[cfg(test)]
+mod compact_rows_tests;
 #[cfg(test)]
 mod growth;
 #[cfg(test)]

@@ -83,7 +83,7 @@ impl<'a> Readable<'a> {
             if is_old && index.map_or(Ok(None), |index| self.oldest_of(record.key, index))? != Some(at) {
                 return Ok(());
             }
-            each(at, record.meta.tombstone, record.key_value(at.main))
+            each(at, record.meta.tombstone, record.key_value(at.main, &record.value.plain(key)?))
         })?;
         let mut keys = 0;
         self.for_each(Table::Index, |key, row| {

@@ -2,24 +2,30 @@
 //!
 //! A *history* row records one change to a key at a revision. An *index* row records a key's current state:
 //! its latest revision, the same metadata, and the value's length. Both start with a format byte and a flags
-//! byte. Numbers are LEB128, and fields that are usually zero are omitted. Decoding slices the row, so values
+//! byte. Numbers are LEB128, and fields that are usually zero are omitted. Decoding slices the row, so plain values
 //! are never copied.
 //!
-//! Both rows store the whole key. A format that shortens either copy would rule out downgrades.
+//! A cluster that compresses writes *compact* rows: a history row if its value shrinks, and every index row. Such an
+//! index row may end with a [trail](super::trail).
 //!
 //! **Invariant:** decoding returns exactly what was encoded, or a [`Fatal`] that names the row.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 
-use crate::backend::Table;
 use crate::backend::small_bytes::SmallBytes;
+use crate::backend::{COMPACT_ROW, Table};
+use crate::compression;
 use crate::error::Fatal;
 use crate::types::{KeyValue, KeyValueRef, LeaseId, Revision};
 
 /// The format of a history row.
 const FORMAT: u8 = 1;
-/// The format of an index row. No release has written a different format.
+/// The format of an index row that is not compact.
 const INDEX_FORMAT: u8 = 2;
+/// The longest trail of an index row, which holds about eight steps.
+pub(super) const TRAIL_BYTES_MAX: usize = 48;
 const FLAG_TOMBSTONE: u8 = 1;
 const FLAG_PREV: u8 = 2;
 const LEASE: u8 = 4;
@@ -55,8 +61,33 @@ pub(super) struct Record {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RecordRef<'a> {
     pub(super) key: &'a [u8],
-    pub(super) value: &'a [u8],
+    pub(super) value: StoredValue<'a>,
     pub(super) meta: Meta,
+}
+
+/// A value as a history row holds it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StoredValue<'a> {
+    pub(super) bytes: &'a [u8],
+    /// The difference from the plain length, which is 0 for a plain value.
+    pub(super) saved: usize,
+}
+
+impl<'a> StoredValue<'a> {
+    /// Returns the plain length.
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len() + self.saved
+    }
+
+    /// Returns the value as clients see it. `revision` names the row in an error.
+    #[inline]
+    pub(super) fn plain(&self, revision: &[u8]) -> Result<Cow<'a, [u8]>, Fatal> {
+        if self.saved == 0 {
+            return Ok(Cow::Borrowed(self.bytes));
+        }
+        let plain = compression::decompress(self.bytes, self.len());
+        plain.map(Cow::Owned).map_err(|error| corrupt(Table::History, revision, &error.to_string()))
+    }
 }
 
 /// An index row.
@@ -74,17 +105,17 @@ pub(super) fn to_u32(number: usize) -> u32 {
 }
 
 /// The fields of a row without its key and value, encoded on the stack.
-struct Fields {
-    /// Room for the format, the flags, a lease and up to seven numbers.
-    bytes: [u8; 2 + 8 + 7 * NUMBER_BYTES_MAX],
+pub(super) struct Fields {
+    /// Room for the format, the flags, a lease, up to seven numbers and a trail.
+    bytes: [u8; 2 + 8 + 7 * NUMBER_BYTES_MAX + TRAIL_BYTES_MAX],
     len: usize,
 }
 
 impl Fields {
-    fn new(format: u8, meta: &Meta) -> Self {
+    fn new(start: &[u8], meta: &Meta) -> Self {
         let flag = |on: bool, flag| if on { flag } else { 0 };
         let mut out = Self { bytes: [0; _], len: 0 };
-        out.byte(format);
+        out.extend(start);
         out.byte(
             flag(meta.tombstone, FLAG_TOMBSTONE)
                 | flag(meta.prev.is_some(), FLAG_PREV)
@@ -98,7 +129,7 @@ impl Fields {
             out.revision(prev);
         }
         if meta.lease != 0 {
-            meta.lease.to_le_bytes().into_iter().for_each(|byte| out.byte(byte));
+            out.extend(&meta.lease.to_le_bytes());
         }
         out
     }
@@ -108,7 +139,12 @@ impl Fields {
         self.len += 1;
     }
 
-    fn number(&mut self, number: i64) {
+    pub(super) fn extend(&mut self, bytes: &[u8]) {
+        self.bytes[self.len..][..bytes.len()].copy_from_slice(bytes);
+        self.len += bytes.len();
+    }
+
+    pub(super) fn number(&mut self, number: i64) {
         let mut rest = number as u64;
         while rest >= 0x80 {
             self.byte(rest as u8 | 0x80);
@@ -117,12 +153,12 @@ impl Fields {
         self.byte(rest as u8);
     }
 
-    fn revision(&mut self, revision: Revision) {
+    pub(super) fn revision(&mut self, revision: Revision) {
         self.number(revision.main);
         self.number(revision.sub);
     }
 
-    fn as_slice(&self) -> &[u8] {
+    pub(super) fn as_slice(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
 }
@@ -131,7 +167,7 @@ impl Fields {
 const NUMBER_BYTES_MAX: usize = 10;
 
 /// The undecoded remainder of a row.
-struct Cursor<'a>(&'a [u8]);
+pub(super) struct Cursor<'a>(pub(super) &'a [u8]);
 
 impl<'a> Cursor<'a> {
     fn take(&mut self, count: usize) -> Option<&'a [u8]> {
@@ -146,7 +182,7 @@ impl<'a> Cursor<'a> {
 
     /// Has a fast path for one and two bytes, because a large range decodes many short numbers per key.
     #[inline(always)]
-    fn number(&mut self) -> Option<i64> {
+    pub(super) fn number(&mut self) -> Option<i64> {
         let (number, rest) = match *self.0 {
             [low @ ..0x80, ref rest @ ..] => (i64::from(low), rest),
             [low, high @ ..0x80, ref rest @ ..] => (i64::from(low & 0x7f) | i64::from(high) << 7, rest),
@@ -169,7 +205,7 @@ impl<'a> Cursor<'a> {
     }
 
     #[inline(always)]
-    fn revision(&mut self) -> Option<Revision> {
+    pub(super) fn revision(&mut self) -> Option<Revision> {
         Some(Revision::new(self.number()?, self.number()?))
     }
 
@@ -208,7 +244,17 @@ pub(super) fn corrupt(table: Table, key: &[u8], what: &str) -> Fatal {
 impl Record {
     /// Encodes a history row. The result ends with the key and the value.
     pub(super) fn encode(key: &[u8], value: &[u8], meta: &Meta) -> Bytes {
-        let mut fields = Fields::new(FORMAT, meta);
+        Self::encode_after(&[FORMAT], key, value, meta)
+    }
+
+    /// Encodes a compact history row, whose value has `len` bytes when it is plain.
+    pub(super) fn encode_compressed(key: &[u8], stored: &[u8], len: usize, meta: &Meta) -> Bytes {
+        let [a, b, c, d] = to_u32(len - stored.len()).to_le_bytes();
+        Self::encode_after(&[COMPACT_ROW, a, b, c, d], key, stored, meta)
+    }
+
+    fn encode_after(start: &[u8], key: &[u8], value: &[u8], meta: &Meta) -> Bytes {
+        let mut fields = Fields::new(start, meta);
         fields.number(key.len() as i64);
         [fields.as_slice(), key, value].concat().into()
     }
@@ -216,7 +262,11 @@ impl Record {
     /// Decodes the history row at `revision`.
     pub(super) fn decode(revision: &[u8], row: &Bytes) -> Result<Self, Fatal> {
         let RecordRef { key, value, meta } = RecordRef::decode(revision, row)?;
-        Ok(Self { key: row.slice_ref(key), value: row.slice_ref(value), meta })
+        let value = match value.plain(revision)? {
+            Cow::Borrowed(value) => row.slice_ref(value),
+            Cow::Owned(value) => value.into(),
+        };
+        Ok(Self { key: row.slice_ref(key), value, meta })
     }
 
     /// Converts to the form that clients see. A deletion has only the key and its revision.
@@ -233,9 +283,9 @@ impl Record {
 }
 
 impl<'a> RecordRef<'a> {
-    /// Returns the key after the change. Every field of a bump marker is empty.
-    pub(super) fn key_value(&self, mod_revision: i64) -> KeyValueRef<'a> {
-        let Self { key, value, meta: Meta { create_revision, version, lease, .. } } = *self;
+    /// Returns the key after the change, with its plain `value`. Every field of a bump marker is empty.
+    pub(super) fn key_value(&self, mod_revision: i64, value: &'a [u8]) -> KeyValueRef<'a> {
+        let Self { key, meta: Meta { create_revision, version, lease, .. }, .. } = *self;
         if key.is_empty() {
             return KeyValueRef::default();
         }
@@ -247,44 +297,61 @@ impl<'a> RecordRef<'a> {
     pub(super) fn decode(revision: &[u8], row: &'a [u8]) -> Result<Self, Fatal> {
         let decode = || {
             let mut cursor = Cursor(row);
-            if cursor.byte()? != FORMAT {
-                return None;
+            let saved = Table::History.saved_bytes(row) as usize;
+            match cursor.byte()? {
+                FORMAT => {}
+                COMPACT_ROW if saved > 0 => _ = cursor.take(size_of::<u32>())?,
+                _ => return None,
             }
             let meta = cursor.meta()?;
             let key_len = usize::try_from(cursor.number()?).ok()?;
-            let (key, value) = (cursor.take(key_len)?, cursor.0);
+            let (key, value) = (cursor.take(key_len)?, StoredValue { bytes: cursor.0, saved });
             // Only a bump marker has the empty key.
-            let valid = if key.is_empty() {
-                !meta.tombstone && value.is_empty()
-            } else {
-                !meta.tombstone || value.is_empty()
-            };
-            valid.then_some(Self { key, value, meta })
+            let is_empty = value.len() == 0;
+            let valid =
+                if key.is_empty() { !meta.tombstone && is_empty } else { !meta.tombstone || is_empty };
+            (valid && saved / compression::RATIO_MAX <= value.bytes.len()).then_some(Self {
+                key,
+                value,
+                meta,
+            })
         };
         decode().ok_or_else(|| corrupt(Table::History, revision, "the row is not a valid change record"))
     }
 }
 
 impl IndexRow {
-    /// Encodes an index row.
-    pub(super) fn encode(&self) -> SmallBytes {
-        let mut fields = Fields::new(INDEX_FORMAT, &self.meta);
+    /// Encodes an index row without a trail.
+    pub(super) fn encode(&self, is_compact: bool) -> SmallBytes {
+        SmallBytes::copy(self.fields(is_compact).as_slice())
+    }
+
+    pub(super) fn fields(&self, is_compact: bool) -> Fields {
+        let mut fields = Fields::new(&[if is_compact { COMPACT_ROW } else { INDEX_FORMAT }], &self.meta);
         fields.revision(self.latest);
         fields.number(i64::from(self.value_len));
-        SmallBytes::copy(fields.as_slice())
+        fields
     }
 
     /// Decodes the index row of `key`.
     #[inline]
     pub(super) fn decode(key: &[u8], row: &[u8]) -> Result<Self, Fatal> {
+        Self::decode_with_trail(key, row).map(|(row, _)| row)
+    }
+
+    /// Like [`IndexRow::decode`], and also returns the row's trail.
+    #[inline]
+    pub(super) fn decode_with_trail<'a>(key: &[u8], row: &'a [u8]) -> Result<(Self, &'a [u8]), Fatal> {
         let decode = || {
             let mut cursor = Cursor(row);
-            if cursor.byte()? != INDEX_FORMAT {
-                return None;
-            }
+            let trail_bytes_max = match cursor.byte()? {
+                INDEX_FORMAT => 0,
+                COMPACT_ROW => TRAIL_BYTES_MAX,
+                _ => return None,
+            };
             let (meta, latest) = (cursor.meta()?, cursor.revision()?);
             let value_len = u32::try_from(cursor.number()?).ok()?;
-            cursor.0.is_empty().then_some(Self { latest, meta, value_len })
+            (cursor.0.len() <= trail_bytes_max).then_some((Self { latest, meta, value_len }, cursor.0))
         };
         decode().ok_or_else(|| corrupt(Table::Index, key, "the row is not a valid index row"))
     }
@@ -316,7 +383,7 @@ mod tests {
             let mut rng = Rng::new(seed);
             let value_len = rng.below(1 << 21) as u32;
             let row = IndexRow { latest: Revision::new(seed as i64, 7), meta: any_meta(&mut rng), value_len };
-            let bytes = row.encode();
+            let bytes = row.encode(seed % 2 == 0);
             assert_eq!(IndexRow::decode(b"k", &bytes).unwrap(), row);
             for cut in 0..bytes.len() {
                 assert!(IndexRow::decode(b"k", &bytes[..cut]).is_err());
@@ -350,6 +417,9 @@ mod tests {
         assert_eq!(&record[..], b"\x01\x06\xac\x02\x02\xad\x02\x01\x05\0\0\0\0\0\0\0\x01kv");
         let row = IndexRow { latest: Revision::new(302, 0), meta, value_len: 300 };
         let bytes = b"\x02\x06\xac\x02\x02\xad\x02\x01\x05\0\0\0\0\0\0\0\xae\x02\0\xac\x02";
-        assert_eq!(&row.encode()[..], bytes);
+        assert_eq!(&row.encode(false)[..], bytes);
+        assert_eq!(row.encode(true)[..], [b"\x03", &bytes[1..]].concat());
+        let compressed = Record::encode_compressed(b"k", b"v", 4, &meta);
+        assert_eq!(compressed, [b"\x03\x03\0\0\0", &record[1..]].concat());
     }
 }

@@ -3,7 +3,7 @@
 use std::ops::{Bound, ControlFlow};
 
 use super::meta::{META_COMPACT_REVISION, META_REVISION};
-use super::record::{RecordRef, corrupt};
+use super::record::{IndexRow, Record, RecordRef, corrupt};
 use super::{Store, StoreView};
 use crate::backend::Table;
 use crate::error::Fatal;
@@ -36,11 +36,38 @@ impl StoreView {
         &self,
         visit: &mut dyn FnMut(Revision, bool, KeyValueRef<'_>) -> ControlFlow<()>,
     ) -> Result<(), Fatal> {
+        self.scan_records(|revision, record| {
+            let value = record.value.plain(&revision.to_bytes())?;
+            Ok(visit(revision, record.meta.tombstone, record.key_value(revision.main, &value)))
+        })
+    }
+
+    /// Like [`StoreView::scan_history`], but leaves each value empty and passes its length.
+    ///
+    /// # Errors
+    /// The backend failed or a row is corrupt.
+    pub fn scan_lengths(
+        &self,
+        mut visit: impl FnMut(Revision, bool, KeyValueRef<'_>, usize) -> ControlFlow<()>,
+    ) -> Result<(), Fatal> {
+        self.scan_records(|revision, record| {
+            Ok(visit(
+                revision,
+                record.meta.tombstone,
+                record.key_value(revision.main, &[]),
+                record.value.len(),
+            ))
+        })
+    }
+
+    fn scan_records(
+        &self,
+        mut visit: impl FnMut(Revision, RecordRef<'_>) -> Result<ControlFlow<()>, Fatal>,
+    ) -> Result<(), Fatal> {
         self.rows.scan(Table::History, Bound::Unbounded, Bound::Unbounded, |key, row| {
             let revision = Revision::from_bytes(key)
                 .ok_or_else(|| corrupt(Table::History, key, "the key is not a revision"))?;
-            let record = RecordRef::decode(key, row)?;
-            Ok(visit(revision, record.meta.tombstone, record.key_value(revision.main)))
+            visit(revision, RecordRef::decode(key, row)?)
         })
     }
 
@@ -60,7 +87,8 @@ impl StoreView {
     }
 
     /// Returns a checksum of the data. It leaves out what changes without a write: the applied position and other
-    /// bookkeeping, and the rows of leases apart from their IDs, because checkpoints rewrite those rows.
+    /// bookkeeping, and the rows of leases apart from their IDs, because checkpoints rewrite those rows. A compact row
+    /// counts in the earlier format, because members may store it differently.
     ///
     /// # Errors
     /// The backend could not be read.
@@ -74,8 +102,14 @@ impl StoreView {
             hash.update(&[table as u8]);
             hash.update(&(key.len() as u64).to_be_bytes());
             hash.update(&key);
-            if table != Table::Leases {
-                hash.update(&value);
+            match table {
+                Table::Leases => {}
+                Table::History if table.is_compact_row(&value) => {
+                    let Record { key, value, meta } = Record::decode(&key, &value)?;
+                    hash.update(&Record::encode(&key, &value, &meta));
+                }
+                Table::Index => hash.update(&IndexRow::decode(&key, &value)?.encode(false)),
+                _ => hash.update(&value),
             }
         }
         Ok(hash.finalize())

@@ -9,6 +9,7 @@
 //!
 //! **Invariant:** a value has the length that its index row records, or the read fails with a [`Fatal`].
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::ops::{Bound, ControlFlow, Range};
 
@@ -23,6 +24,8 @@ use crate::error::{Error, Fatal};
 use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
 use crate::work;
 
+/// gRPC cannot send a larger response, so its values are not read. The plain values can far exceed the quota.
+pub(super) const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 /// With fewer rows than this, values are looked up individually.
 const WALK_ROWS_MIN: usize = 8;
 /// The maximum number of rows to step over instead of doing a lookup.
@@ -98,6 +101,15 @@ enum Value<'a> {
     Borrowed(&'a [u8]),
 }
 
+impl<'a> From<Cow<'a, [u8]>> for Value<'a> {
+    fn from(value: Cow<'a, [u8]>) -> Self {
+        match value {
+            Cow::Owned(value) => Self::Owned(value.into()),
+            Cow::Borrowed(value) => Self::Borrowed(value),
+        }
+    }
+}
+
 /// A value to read: its revision and the position of its row in the response.
 type WantedValue = (Revision, usize);
 
@@ -168,7 +180,8 @@ impl Row {
             if record.meta.tombstone {
                 return Err(missing_put(self.at));
             }
-            self.check(record.value).map(|()| take(Value::Borrowed(record.value)))
+            let value = record.value.plain(&key)?;
+            self.check(&value).map(|()| take(value.into()))
         })?;
         taken.ok_or_else(|| missing_put(self.at))
     }
@@ -186,6 +199,16 @@ fn are_large(rows: &[Row], rows_max: Option<usize>) -> bool {
     let Some(rows_max) = rows_max.filter(|_| rows.len() > 1) else { return false };
     rows.iter().map(|row| row.value_len as usize).sum::<usize>()
         > rows_max.saturating_mul(RowBudget::ROW_BYTES)
+}
+
+/// Returns the most bytes that a sort by value holds at once, if it keeps `rows_max` rows.
+fn sorted_bytes(rows: &[Row], rows_max: usize) -> usize {
+    let mut lens = Vec::from_iter(rows.iter().map(|row| row.value_len as usize));
+    let dropped = lens.len().saturating_sub(rows_max.saturating_mul(2));
+    if dropped > 0 {
+        lens.select_nth_unstable(dropped);
+    }
+    lens[dropped..].iter().sum()
 }
 
 /// Returns the least number of steps from one change to a later one, unless a compaction has removed rows between them.
@@ -272,6 +295,9 @@ impl StoreView {
         let by_value = request.sort_target == SortTarget::Value;
         if by_value && are_large(&rows, rows_max) {
             return Ok(Ok(None));
+        }
+        if by_value && sorted_bytes(&rows, limit.saturating_add(1)) > RESPONSE_BYTES_MAX {
+            return Ok(Err(Error::ResponseTooLarge));
         }
         let mut selected = Selected { view: self, rows, bytes, more: false, count };
         selected.sort(request, limit.saturating_add(1))?;
@@ -496,8 +522,8 @@ fn read_values(
     {
         if steps.is_next_near(*at, next) {
             rest = walk(view, &mut steps, rest, |position, value| {
-                rows[position].check(value)?;
-                flow = take(position, Value::Borrowed(value));
+                rows[position].check(&value)?;
+                flow = take(position, value.into());
                 Ok(flow)
             })?;
         } else {
@@ -526,7 +552,7 @@ fn walk<'a>(
     view: &StoreView,
     steps: &mut Steps,
     wanted: &'a [WantedValue],
-    mut take: impl FnMut(usize, &[u8]) -> Result<ControlFlow<()>, Fatal>,
+    mut take: impl FnMut(usize, Cow<'_, [u8]>) -> Result<ControlFlow<()>, Fatal>,
 ) -> Result<&'a [WantedValue], Fatal> {
     let Some((first, _)) = wanted.first() else { return Ok(wanted) };
     let (mut rest, mut step) = (wanted, 0);
@@ -541,7 +567,7 @@ fn walk<'a>(
         if record.meta.tombstone {
             return Err(missing_put(*at));
         }
-        let flow = take(*position, record.value)?;
+        let flow = take(*position, record.value.plain(key)?)?;
         (rest, step) = (next, 0);
         Ok(if steps.is_next_near(*at, next) { flow } else { ControlFlow::Break(()) })
     })?;

@@ -11,7 +11,7 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 
 use super::record::RecordRef;
-use super::select::{RowBytes, Selected, SelectedRow};
+use super::select::{RESPONSE_BYTES_MAX, RowBytes, Selected, SelectedRow};
 use super::view::{StoreView, Version};
 use crate::api::{RangeRequest, RangeResponse, SortOrder, SortTarget};
 use crate::backend::Table;
@@ -38,13 +38,56 @@ impl<T> Bounded<T> {
             Self::TooLarge(bytes) => Bounded::TooLarge(bytes),
         }
     }
+
+    /// Returns the response of a read whose caller has set no limit.
+    pub(super) fn unbounded(self) -> T {
+        match self {
+            Self::Complete(response) => response,
+            Self::TooLarge(_) => unreachable!("a response above the greatest limit is an error"),
+        }
+    }
 }
 
 /// The byte limit that all ranges of one response share.
 #[derive(Debug)]
 pub(super) struct ByteBudget {
-    pub(super) used: usize,
-    pub(super) bytes_max: usize,
+    used: usize,
+    bytes_max: usize,
+}
+
+impl ByteBudget {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { used: 0, bytes_max: bytes_max.min(RESPONSE_BYTES_MAX) }
+    }
+
+    /// Returns whether these bytes and all earlier ones fit.
+    pub(super) fn charge(&mut self, bytes: usize) -> bool {
+        self.used = self.used.saturating_add(bytes);
+        self.used <= self.bytes_max
+    }
+
+    /// Reads the selected rows of a range if they fit. Otherwise the response is empty.
+    pub(super) fn read(
+        &mut self,
+        selected: Result<Selected<'_>, Error>,
+    ) -> Result<Result<RangeResponse, Error>, Fatal> {
+        match selected {
+            Ok(selected) if self.charge(selected.bytes()) => return selected.response().map(Ok),
+            Ok(_) => {}
+            Err(Error::ResponseTooLarge) => self.used = usize::MAX,
+            Err(error) => return Ok(Err(error)),
+        }
+        Ok(Ok(RangeResponse::default()))
+    }
+
+    /// Returns the response if all its parts have fitted.
+    pub(super) fn finish<T>(self, response: T) -> Result<Bounded<T>, Error> {
+        match self.used {
+            used if used <= self.bytes_max => Ok(Bounded::Complete(response)),
+            used @ ..=RESPONSE_BYTES_MAX => Ok(Bounded::TooLarge(used)),
+            _ => Err(Error::ResponseTooLarge),
+        }
+    }
 }
 
 /// The plan for a range response: either its selected rows, or only its size.
@@ -191,11 +234,8 @@ impl StoreView {
         request: &RangeRequest,
         bytes_max: usize,
     ) -> Result<Result<Bounded<RangeResponse>, Error>, Fatal> {
-        let mut budget = ByteBudget { used: 0, bytes_max };
-        let response = self.range_into(request, &mut budget)?;
-        let fits = budget.used <= bytes_max;
-        Ok(response
-            .map(|complete| if fits { Bounded::Complete(complete) } else { Bounded::TooLarge(budget.used) }))
+        let mut budget = ByteBudget::new(bytes_max);
+        Ok(self.range_into(request, &mut budget)?.and_then(|response| budget.finish(response)))
     }
 
     /// Reads a range and charges it to `budget`. If the budget is exceeded, the response is empty.
@@ -208,26 +248,26 @@ impl StoreView {
         budget: &mut ByteBudget,
     ) -> Result<Result<RangeResponse, Error>, Fatal> {
         let bytes = |row: &SelectedRow<'_>| row.key.len() + row.value_len;
-        let selected = match self.plan_range(request, budget.bytes_max.saturating_sub(budget.used), bytes)? {
-            Ok(Planned::Selected(selected, _)) => selected,
+        match self.plan_range(request, budget.bytes_max.saturating_sub(budget.used), bytes)? {
+            Ok(Planned::Selected(selected, _)) => budget.read(Ok(selected)),
             Ok(Planned::Measured(measured)) => {
-                budget.used += measured.bytes;
-                return Ok(Ok(RangeResponse::default()));
+                budget.charge(measured.bytes);
+                Ok(Ok(RangeResponse::default()))
             }
-            Err(error) => return Ok(Err(error)),
-        };
-        budget.used += (0..selected.len()).map(|row| bytes(&selected.row(row))).sum::<usize>();
-        let fits = budget.used <= budget.bytes_max;
-        if fits { selected.response().map(Ok) } else { Ok(Ok(RangeResponse::default())) }
+            Err(error) => budget.read(Err(error)),
+        }
     }
 }
 
 impl Selected<'_> {
     /// Builds the response if its keys and values fit in `bytes_max`. Otherwise it returns only their size.
     pub(crate) fn response_within(self, bytes_max: usize) -> Result<Bounded<RangeResponse>, Fatal> {
-        let rows = (0..self.len()).map(|position| self.row(position));
-        let bytes = rows.map(|row| row.key.len() + row.value_len).sum();
+        let bytes = self.bytes();
         if bytes > bytes_max { Ok(Bounded::TooLarge(bytes)) } else { self.response().map(Bounded::Complete) }
+    }
+
+    fn bytes(&self) -> usize {
+        (0..self.len()).map(|position| self.row(position)).map(|row| row.key.len() + row.value_len).sum()
     }
 }
 

@@ -6,7 +6,7 @@
 //! durable.
 //!
 //! **Invariant:** a request either fails without any change, or makes all its changes at one main revision,
-//! the successor of [`Store::revision`].
+//! the successor of [`Store::revision`]. Only [`Error::ResponseTooLarge`] comes with changes.
 
 mod copied;
 mod limits;
@@ -19,15 +19,19 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::account::Account;
 use super::compact::Compaction;
 use super::counts::{ReadCounts, StoreCounts};
-use super::meta::{META_COMPACT_REVISION, META_COMPACTED, META_KEYS, META_REVISION, meta_number, meta_row};
+use super::meta::{
+    META_COMPACT_REVISION, META_COMPACTED, META_KEYS, META_REVISION, is_compact, meta_number, meta_row,
+};
 use super::readers::Readers;
 use super::recent_counts::KeyCounts;
 use super::record::{IndexRow, Meta, Record, corrupt, to_u32};
+use super::slices::{Bounded, ByteBudget};
 use super::view::{Change, StoreView, Version};
 use crate::api::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, ResponseBody};
 use crate::backend::overlay::{Flush, Overlay, OverlayView, Pending, RetiredRows};
 use crate::backend::small_bytes::SmallBytes;
 use crate::backend::{Backend, Table};
+use crate::compression;
 use crate::error::{Error, Fatal};
 use crate::prefix_table::ByPrefix;
 use crate::types::{EventKind, KeyRange, KeyValue, LeaseId, Revision};
@@ -64,6 +68,8 @@ pub struct Store {
     flushing: Option<(i64, i64)>,
     pub(super) compacted: i64,
     compacting: bool,
+    /// Whether new rows get the compact format.
+    is_compact: bool,
     keys: i64,
     accounts: ByPrefix<Account>,
     writes: StoreCounts,
@@ -83,6 +89,8 @@ pub(super) fn lease_key(lease: LeaseId, key: &[u8]) -> Bytes {
 pub(super) struct WriteSet {
     main: i64,
     pub(super) changes: Vec<Change>,
+    /// The keys and values that ranges and deletions add to the response.
+    pub(super) response: ByteBudget,
 }
 
 impl WriteSet {
@@ -126,6 +134,7 @@ impl Store {
         let keys = read(META_KEYS, 0)?;
         Ok(Self {
             accounts: load_accounts(overlay.view())?,
+            is_compact: is_compact(overlay.view())?,
             backend,
             overlay,
             revision,
@@ -140,6 +149,11 @@ impl Store {
             key_counts: KeyCounts::default(),
             readers: Readers::default(),
         })
+    }
+
+    /// Gives new rows the compact format. The caller records the feature in the same flush.
+    pub(crate) fn begin_compact_format(&mut self) {
+        self.is_compact = true;
     }
 
     /// Returns the revision of the last write, or 1 if there was none.
@@ -211,7 +225,7 @@ impl Store {
     }
 
     pub(super) fn begin_write(&self) -> WriteSet {
-        WriteSet { main: self.revision + 1, changes: Vec::new() }
+        WriteSet { main: self.revision + 1, changes: Vec::new(), response: ByteBudget::new(usize::MAX) }
     }
 
     /// Finishes a request, advancing the revision if anything changed.
@@ -222,7 +236,7 @@ impl Store {
         if self.has_limits() {
             self.charge(&writing.changes);
         }
-        Outcome { result: Ok(body), changes: writing.changes }
+        Outcome { result: writing.response.finish(body).map(Bounded::unbounded), changes: writing.changes }
     }
 
     /// Applies a put.
@@ -275,15 +289,16 @@ impl Store {
             }
             _ => None,
         };
-        let value = match &prev_kv {
-            Some(prev) if request.ignore_value => &prev.value,
-            _ => &request.value,
+        let (value, compressed) = match &prev_kv {
+            Some(prev) if request.ignore_value => (&prev.value, self.compress(&prev.value)),
+            _ => (&request.value, request.compressed.0.clone().filter(|_| self.is_compact)),
         };
         let meta =
             Meta { create_revision, version, lease, tombstone: false, prev: row.map(|row| row.latest) };
         // The change shares the row's memory, so that the request's buffer can be freed.
-        let mut key = self.write(&request.key, value, at, meta);
-        let value = key.split_off(request.key.len());
+        let mut key = self.write(&request.key, value, compressed.as_deref(), at, meta)?;
+        let stored = key.split_off(request.key.len());
+        let value = if compressed.is_some() { value.clone() } else { stored };
         self.keys += i64::from(live.is_none());
         self.writes.puts += 1;
         self.writes.put_bytes += (request.key.len() + value.len()) as u64;
@@ -298,19 +313,47 @@ impl Store {
         Ok(PutResponse { prev_kv: prev_kv.filter(|_| request.prev_kv) })
     }
 
-    /// Writes the history row and the index row of a change. Returns the stored key, followed by the value.
-    fn write(&mut self, key: &Bytes, value: &[u8], at: Revision, meta: Meta) -> Bytes {
+    /// Compresses a value that the log does not have in its stored form.
+    fn compress(&self, value: &[u8]) -> Option<Bytes> {
+        self.is_compact.then(|| compression::compress(value))?.map(Bytes::from)
+    }
+
+    /// Writes the history row and the index row of a change. Returns the stored key, followed by the stored value.
+    fn write(
+        &mut self,
+        key: &Bytes,
+        value: &[u8],
+        compressed: Option<&[u8]>,
+        at: Revision,
+        meta: Meta,
+    ) -> Result<Bytes, Fatal> {
         work::add(30 + value.len() / 512);
-        let record = Record::encode(key, value, &meta);
-        let row = IndexRow { latest: at, meta, value_len: to_u32(value.len()) };
-        let stored = record.slice(record.len() - key.len() - value.len()..);
+        let record = match compressed {
+            Some(stored) => Record::encode_compressed(key, stored, value.len(), &meta),
+            None => Record::encode(key, value, &meta),
+        };
+        let stored = record.slice(record.len() - key.len() - compressed.unwrap_or(value).len()..);
+        let row =
+            self.encode_index_row(key, IndexRow { latest: at, meta, value_len: to_u32(value.len()) })?;
         self.overlay.insert(
             Table::History,
             SmallBytes::copy(&at.to_bytes()),
             Some(SmallBytes::Shared(record)),
         );
-        self.overlay.insert(Table::Index, SmallBytes::share(key), Some(row.encode()));
-        stored
+        self.overlay.insert(Table::Index, SmallBytes::share(key), Some(row));
+        Ok(stored)
+    }
+
+    /// Encodes the row that replaces a key's index row.
+    fn encode_index_row(&self, key: &[u8], row: IndexRow) -> Result<SmallBytes, Fatal> {
+        let continued = |old: &[u8]| {
+            let (old, trail) = IndexRow::decode_with_trail(key, old)?;
+            Ok(row.encode_after(&old, trail, self.compact_revision))
+        };
+        let has_trail = self.is_compact && row.meta.version > 1;
+        let continued =
+            if has_trail { self.overlay.view().decode(Table::Index, key, continued)? } else { None };
+        Ok(continued.unwrap_or_else(|| row.encode(self.is_compact)))
     }
 
     fn detach(&mut self, lease: LeaseId, key: &[u8]) {
@@ -350,11 +393,13 @@ impl Store {
         let mut found = Vec::new();
         self.live_keys(&request.range(), &mut found)?;
         let mut response = DeleteRangeResponse { deleted: found.len() as i64, prev_kvs: Vec::new() };
+        let bytes = found.iter().map(|(key, row)| key.len() + row.value_len as usize);
+        let returns_values = request.prev_kv && writing.response.charge(bytes.sum());
         for (key, row) in found {
-            if request.prev_kv {
+            if returns_values {
                 response.prev_kvs.push(self.current(key.clone(), row)?);
             }
-            self.write_delete(key, row, writing);
+            self.write_delete(key, row, writing)?;
         }
         Ok(response)
     }
@@ -369,14 +414,15 @@ impl Store {
         Ok(())
     }
 
-    fn write_delete(&mut self, key: Bytes, row: IndexRow, writing: &mut WriteSet) {
+    fn write_delete(&mut self, key: Bytes, row: IndexRow, writing: &mut WriteSet) -> Result<(), Fatal> {
         let at = writing.next();
         let meta = Meta { tombstone: true, prev: Some(row.latest), ..Meta::default() };
-        self.write(&key, b"", at, meta);
+        self.write(&key, b"", None, at, meta)?;
         self.keys -= 1;
         self.detach(row.meta.lease, &key);
         let kv = KeyValue { key, mod_revision: at.main, ..KeyValue::default() };
         writing.push(EventKind::Delete, kv, Some(row));
+        Ok(())
     }
 
     /// Deletes the keys attached to a lease, in ascending order and at one revision. The caller removes the
@@ -391,7 +437,7 @@ impl Store {
         self.reads.txn(keys.len());
         for key in keys {
             match self.index(&key)? {
-                Some(row) if row.meta.lease == lease => self.write_delete(key, row, &mut writing),
+                Some(row) if row.meta.lease == lease => self.write_delete(key, row, &mut writing)?,
                 _ => {
                     let row = lease_key(lease, &key);
                     return Err(corrupt(Table::LeaseKeys, &row, "the key is not attached to the lease"));

@@ -638,7 +638,7 @@ fn change_index(fixture: &mut Fixture, keys: usize, change: impl Fn(&mut record:
         let (key, row) = row.unwrap();
         let mut row = record::IndexRow::decode(&key, &row).unwrap();
         change(&mut row);
-        changes.push((Table::Index, key, Some(row.encode().to_bytes())));
+        changes.push((Table::Index, key, Some(row.encode(false).to_bytes())));
     }
     fixture.backend.commit(&Batch { changes }).unwrap();
     fixture.store.refresh().unwrap();
@@ -724,4 +724,40 @@ fn a_compaction_of_a_large_file_commits_more_rows_at_once() {
     assert_eq!([0, 1 << 30].map(|bytes| compact_rows(1000, bytes)), [1000, 1000]);
     // Compacting ten million revisions in a 100 GB file then writes 1 GB of block maps instead of 32 GB.
     assert_eq!(compact_rows(1000, 100 << 30), 32_768);
+}
+
+#[test]
+fn a_response_that_grpc_cannot_send_is_not_built() {
+    let mut fixture = Fixture::new();
+    fixture.put("k", &"v".repeat(17 << 20));
+    let gets = |count| vec![RequestOp::Range(range("k", "")); count];
+    let txn = |success| TxnRequest { success, ..TxnRequest::default() };
+    let view = fixture.store.view();
+    assert_eq!(view.txn_within(&txn(gets(120)), 0).unwrap(), Ok(Bounded::TooLarge(120 * ((17 << 20) + 1))));
+    assert_eq!(view.txn_within(&txn(gets(121)), 0).unwrap(), Err(Error::ResponseTooLarge));
+    let delete = RequestOp::DeleteRange(DeleteRangeRequest { prev_kv: true, ..delete("k", "") });
+    let outcome = fixture.store.txn(&txn([gets(120), vec![delete]].concat()), &|_| true).unwrap();
+    assert!(outcome.result == Err(Error::ResponseTooLarge) && outcome.changes.len() == 1);
+    assert_eq!(fixture.range(&all()).count, 0);
+}
+
+#[test]
+fn a_sort_by_value_is_refused_before_it_holds_too_much() {
+    let mut fixture = Fixture::new();
+    for key in ["a", "b", "c", "d", "e", "f"] {
+        fixture.put(key, "v");
+        // Only the index is read.
+        let row = record::IndexRow {
+            value_len: 400 << 20,
+            ..fixture.store.index(key.as_bytes()).unwrap().unwrap()
+        };
+        fixture.store.set(Table::Index, bytes(key), Some(row.encode(true).to_bytes()));
+    }
+    let sorted = |limit| RangeRequest { sort_target: SortTarget::Value, limit, ..all() };
+    let view = fixture.store.view();
+    assert_eq!(view.range_within(&sorted(0), usize::MAX).unwrap(), Err(Error::ResponseTooLarge));
+    assert!(
+        view.range(&sorted(1), None).unwrap_err().message.contains("value length"),
+        "a limit lets it start"
+    );
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::record::IndexRow;
 use super::slices::{Bounded, ByteBudget};
 use super::store::{Outcome, Store, WriteSet};
-use super::view::{RangeOutcome, StoreView};
+use super::view::StoreView;
 use crate::api::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
     RequestOp, ResponseBody, ResponseOp, TxnRequest, TxnResponse,
@@ -185,23 +185,12 @@ impl StoreView {
         })
     }
 
-    fn planned_range(&self, request: &RangeRequest) -> Result<RangeResponse, Fatal> {
-        match self.range(request, None)? {
-            Ok(RangeOutcome::Done(response)) => Ok(response),
-            Ok(RangeOutcome::TooLarge) => unreachable!("a range without a row limit is never too large"),
-            Err(error) => Ok(checked(Err(error))),
-        }
-    }
-
     /// Runs a transaction for which [`super::is_read_only`] holds.
     ///
     /// # Errors
     /// The outer error is a storage failure. The inner error goes to the client.
     pub fn txn(&self, request: &TxnRequest) -> Result<Result<TxnResponse, Error>, Fatal> {
-        Ok(self.txn_within(request, usize::MAX)?.map(|result| match result {
-            Bounded::Complete(response) => response,
-            Bounded::TooLarge(_) => unreachable!("no response exceeds usize::MAX bytes"),
-        }))
+        Ok(self.txn_within(request, usize::MAX)?.map(Bounded::unbounded))
     }
 
     /// Like [`StoreView::txn`] if the keys and values fit in `bytes_max`. Otherwise it returns only their
@@ -219,13 +208,9 @@ impl StoreView {
             return Ok(Err(error));
         }
         self.counts.txn(plan.operations());
-        let mut budget = ByteBudget { used: 0, bytes_max };
+        let mut budget = ByteBudget::new(bytes_max);
         let response = self.read(&plan, &mut budget)?;
-        Ok(Ok(if budget.used <= bytes_max {
-            Bounded::Complete(response)
-        } else {
-            Bounded::TooLarge(budget.used)
-        }))
+        Ok(budget.finish(response))
     }
 
     fn read(&self, plan: &Plan<'_>, budget: &mut ByteBudget) -> Result<TxnResponse, Fatal> {
@@ -307,7 +292,12 @@ impl Store {
         let mut responses = Vec::with_capacity(plan.steps.len());
         for step in &plan.steps {
             responses.push(match step {
-                Step::Range(request) => ResponseOp::Range(self.view().planned_range(request)?),
+                Step::Range(request) => {
+                    let view = self.view();
+                    let selected =
+                        view.select(request, None)?.map(|rows| rows.expect("there is no bound on rows"));
+                    ResponseOp::Range(checked(writing.response.read(selected)?))
+                }
                 Step::Put(request) => {
                     let row = match plan.row_of(&request.key) {
                         Some(row) if writing.changes.is_empty() => Some(row),

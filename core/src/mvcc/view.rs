@@ -3,7 +3,7 @@
 //! A [`StoreView`] is immutable and cheap to clone, and any thread may keep it. A reader that waits for a client parks it
 //! in [`Readers`]. A read at the
 //! current revision uses only the index, and fetches values just for the returned rows. A read at an older
-//! revision starts at the index row and follows the pointers to previous changes.
+//! revision starts at the index row and follows its trail, and then the pointers to previous changes.
 //!
 //! **Invariant:** a pointer may dangle only where a compaction removed a tombstone. Any other missing row is
 //! corruption and is reported as [`Fatal`].
@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::counts::ReadCounts;
 use super::first_changes::{FirstChanges, STEPS_PER_SCAN};
-use super::meta::{META_COMPACT_REVISION, META_KEYS, META_REVISION};
+use super::meta::{META_COMPACT_REVISION, META_KEYS, META_REVISION, is_compact};
 use super::readers::{Parked, Readers};
 use super::recent_counts::KeyCounts;
 use super::record::{IndexRow, Meta, Record, RecordRef, corrupt, to_u32};
@@ -163,6 +163,14 @@ impl StoreView {
     /// Returns the compact revision, or -1 if there was no compaction.
     pub fn compact_revision(&self) -> i64 {
         self.compact_revision
+    }
+
+    /// Returns whether the cluster compresses its values.
+    ///
+    /// # Errors
+    /// The backend failed.
+    pub fn compresses(&self) -> Result<bool, Fatal> {
+        is_compact(&self.rows)
     }
 
     /// Returns the contents of all tables in this snapshot.
@@ -388,7 +396,10 @@ impl StoreView {
                 return Ok(ControlFlow::Break(()));
             }
             work::add(1);
-            let row = IndexRow::decode(key, row)?;
+            let (mut row, trail) = IndexRow::decode_with_trail(key, row)?;
+            if row.latest.main > revision {
+                row = row.rewind(trail, revision);
+            }
             // Fast path: nearly every row of a large read at the current revision needs no history walk.
             if row.latest.main <= revision && !row.meta.tombstone {
                 let IndexRow { latest: at, meta, value_len } = row;
@@ -444,7 +455,7 @@ impl StoreView {
                 return Ok((revision_start > 0).then_some((changes, Some(Revision::new(revision.main, 0)))));
             }
             let record = Record::decode(&key, &row)?;
-            bytes += row.len();
+            bytes += row.len() + Table::History.saved_bytes(&row) as usize;
             work::row(row.len());
             changes.push(Change::of(revision, record));
         }

@@ -163,6 +163,8 @@ pub struct Config {
     pub founder_wait: Option<Duration>,
     /// Whether an empty member may found its cluster although some initial members are silent.
     pub allows_missing_founders: bool,
+    /// Whether a cluster that this member founds uses [`Feature::Compression`]. The server always sets it.
+    pub compresses_new_cluster: bool,
     /// The last [`NodeEvent::Identified`](super::NodeEvent::Identified) of this directory. It is stored with the log, so it
     /// outlives the database.
     pub identity: Identity,
@@ -228,6 +230,7 @@ impl Config {
             stop_reason: None,
             founder_wait: None,
             allows_missing_founders: false,
+            compresses_new_cluster: false,
             has_lost_data: false,
             has_unlisted_member: false,
             cluster_of_flags: None,

@@ -19,7 +19,7 @@
 //! - `feed`: applied entries on their way to the continuous archive.
 //! - `logins`: which logins in the log still yield a token.
 //! - `pins`: the budget of what the views of waiting readers keep.
-//! - `publish`: this member's name and URLs.
+//! - `publish`, `first_features`: this member's name and URLs, and the features that a new cluster starts with.
 //! - `transition`, `etcd_message`: a cluster with members of etcd.
 //! - `recovery`: the examination of a member's files before a node starts.
 //!
@@ -38,6 +38,7 @@ mod config;
 mod consensus;
 mod etcd_message;
 mod feed;
+mod first_features;
 mod founding;
 mod input;
 mod job;
@@ -111,6 +112,7 @@ pub struct Node {
     peers: peers::Peers,
     leadership: leadership::Leadership,
     publish: publish::Publish,
+    first_features: first_features::FirstFeatures,
 
     requests: requests::Requests,
     proposals: proposals::Proposals,

@@ -68,6 +68,8 @@ pub struct Status {
     pub requests: usize,
     pub db_size: u64,
     pub db_size_in_use: u64,
+    /// The same, if no value were compressed.
+    pub db_size_plain: u64,
     /// -1 for no limit.
     pub quota_bytes: i64,
     pub watch_streams: usize,

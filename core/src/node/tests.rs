@@ -27,6 +27,7 @@ mod amnesia;
 mod auth;
 mod auto_defrag;
 mod cold;
+mod compression;
 mod credentials;
 mod damage;
 mod disk;

@@ -84,7 +84,9 @@ impl Replicated {
         if self.downgrade.is_some() {
             return Err(Error::DowngradeInProgress);
         }
-        let used: Vec<&str> = self.features().map(Feature::name).collect();
+        // Every new cluster compresses, and must accept a downgrade as etcd does. Clients see the same in either version.
+        let used = self.features().filter(|feature| *feature != Feature::Compression);
+        let used: Vec<&str> = used.map(Feature::name).collect();
         if !used.is_empty() {
             return Err(Error::NotSupported(format!(
                 "the cluster uses \"{}\", so only a release that supports this can open its data",
@@ -106,6 +108,9 @@ impl Replicated {
         if self.features.insert(feature) {
             let key = Bytes::from_static(feature.name().as_bytes());
             self.write([(Table::Features, key, Some(Bytes::new()))]);
+            if feature == Feature::Compression {
+                self.store.begin_compact_format();
+            }
             effects.push(Effect::FeatureEnabled(feature));
         }
         Ok(())

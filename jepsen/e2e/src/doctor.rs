@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cairn_harness::{Cluster, Deadline, TIMEOUT, block_on};
+use cairn_harness::{Cluster, Deadline, TIMEOUT, block_on, random_text};
 use serde_json::{Value, json};
 
 use crate::ctl::{Tool, ctl, enable_auth, run};
@@ -56,7 +56,7 @@ pub fn check_common_incidents(server: &Path) -> Value {
     assert_eq!(healthy["failuresTolerated"], 1, "{healthy:#}");
 
     wait_until("the quota is exceeded", || {
-        let stored = block_on(async { cluster.client(0).put("key", &"v".repeat(200_000)).await.ok() });
+        let stored = block_on(async { cluster.client(0).put("key", &random_text(200_000)).await.ok() });
         stored.is_none() && ctl(&url, "alarm list").contains("NOSPACE")
     });
     let full = eventually("the alarm follows its cause", || {

@@ -39,6 +39,7 @@ mod process;
 pub mod programs;
 mod s3;
 pub mod usage;
+mod values;
 mod wait;
 
 pub use rustix::process::Signal;
@@ -52,4 +53,5 @@ pub use self::member::{Member, initial_cluster};
 pub use self::ports::{NESTED_VARIABLE, Ports, free_port, loopback_url};
 pub use self::process::{Process, signal};
 pub use self::s3::S3Server;
+pub use self::values::random_text;
 pub use self::wait::{Deadline, TIMEOUT, block_on, poll};

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use cairn_harness::client::{Client, Event, Outcome, prefix_range};
 use cairn_harness::figures::Figures;
-use cairn_harness::{Binary, Deadline, Error, Member, Ports, Result, TIMEOUT, http, programs};
+use cairn_harness::{Binary, Deadline, Error, Member, Ports, Result, TIMEOUT, http, programs, random_text};
 use clap::ValueEnum;
 use tempfile::TempDir;
 
@@ -143,7 +143,7 @@ impl Environment {
         let mut instance = Instance::new(binary)?;
         instance.mount = Some(Mount::tmpfs(&instance.member.data_dir, self.disk_mib)?);
         instance.start().await?;
-        let value = "x".repeat(256 << 10);
+        let value = random_text(256 << 10);
         let mut acked = 0;
         let mut refusal = None;
         // The puts add up to twice the disk's size, so one of them must fail.
@@ -187,7 +187,7 @@ impl Environment {
             let read = instance.client().read(&key).await.or_fail("read after the disk was enlarged");
             let read = read.map_err(|error| instance.failure(&error.to_string(), &figures))?;
             let intact =
-                read.kvs.first().is_some_and(|kv| kv.value.starts_with(format!("{number:06}x").as_bytes()));
+                read.kvs.first().is_some_and(|kv| kv.value == format!("{number:06}{value}").as_bytes());
             if !intact {
                 return Err(instance.failure(&format!("acknowledged {key} is lost"), &figures));
             }
@@ -209,7 +209,7 @@ impl Environment {
         let (mut instance, written) = self.filled(binary).await?;
         // A server may release segments once their entries are flushed. Keep writing until several segments
         // exist, and kill the server at that moment.
-        let value = "y".repeat(1 << 20);
+        let value = random_text(1 << 20);
         let mut extra = 0;
         while control::wal_segments(&instance.member)?.len() < 3 && extra < 100 {
             instance.client().put(&format!("{PREFIX}extra"), &value).await.or_fail("fill")?;
@@ -309,7 +309,7 @@ impl Environment {
         let mut instance = Instance::new(binary)?;
         instance.start().await?;
         for number in 0..self.written_mib {
-            let value = format!("{MARKER}{number:06}").repeat((1 << 20) / (MARKER.len() + 6));
+            let value = format!("{MARKER}{number:06}{}", random_text(1 << 20));
             instance.client().put(&format!("{PREFIX}{:06}", number % 20), &value).await.or_fail("fill")?;
         }
         let values = instance.values().await?;
@@ -317,23 +317,20 @@ impl Environment {
     }
 }
 
-/// The pattern that values are made of, so that a value can be located in the database file.
+/// The start of each value, so that a value can be located in the database file.
 const MARKER: &str = "a-value-to-be-found";
 
 /// Corrupts a database file and returns the offset of the corruption.
 type Damage = fn(&Path) -> Result<u64>;
 
 fn damage_value(db: &Path) -> Result<u64> {
-    // Each value is a megabyte of repeated markers, so sampling every 16 KiB finds all values. Corrupt the
-    // newest value, because superseded values may never be read.
+    // Superseded values may never be read, so the newest one is corrupted.
     let bytes = fs::read(db)?;
-    let mark_at = |step: usize| {
-        let window = &bytes[step..(step + 2 * (MARKER.len() + 6)).min(bytes.len())];
-        let found = window.windows(MARKER.len()).position(|part| part == MARKER.as_bytes())?;
-        let number = window.get(found + MARKER.len()..found + MARKER.len() + 6)?;
-        Some((number.to_vec(), step + found))
-    };
-    let newest = (0..bytes.len()).step_by(16 << 10).filter_map(mark_at).max();
+    let starts = bytes
+        .windows(MARKER.len() + 6)
+        .zip(0_usize..)
+        .filter(|(start, _)| start.starts_with(MARKER.as_bytes()));
+    let newest = starts.max();
     let (_, at) = newest.ok_or_else(|| Error::new("the database file contains no value"))?;
     let at = at as u64 + 4;
     flip(db, at)?;

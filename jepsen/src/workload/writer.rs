@@ -8,6 +8,7 @@ use cairn_checkers::{
     Action, Body, History, Operation, Outcome, Replay, Verdicts, Violation, durability, suite,
 };
 use cairn_harness::figures::Figures;
+use cairn_harness::random_text;
 use tokio::time::sleep;
 
 use super::session::{Session, body, committed};
@@ -50,7 +51,7 @@ pub(super) async fn run(mut session: Session, plan: Plan) {
                 success: vec![put(COUNTER, format!("{}#{unique}", count + 1), 0)],
                 failure: vec![get(COUNTER)],
             },
-            _ => put(&own, unique + &".".repeat(plan.value_bytes), 0),
+            _ => put(&own, unique + &random_text(plan.value_bytes), 0),
         };
         let unpaused = shared.pause.read().await;
         let op = shared.endpoint(member).perform(writer, action).await;

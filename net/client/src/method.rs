@@ -189,6 +189,10 @@ methods! {
         PrefixWrite: "Write", Unary, Root, [], Uncounted, [Audited];
         PrefixRelease: "Release", Unary, Root, [], Uncounted, [Audited];
     }
+    "compressionpb.Compression" {
+        CompressionStatus: "Status", Unary, User, [], Uncounted, [Learner, Target, Idempotent];
+        CompressionEnable: "Enable", Unary, Root, [], Uncounted, [Audited, Idempotent];
+    }
     "grpc.health.v1.Health" {
         HealthCheck: "Check", Unary, Public, [], Calls, [Target, NamesStop, Idempotent];
         HealthList: "List", Unary, Public, [], Uncounted, [Target];

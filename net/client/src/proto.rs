@@ -42,6 +42,11 @@ pub mod migrationpb {
     tonic::include_proto!("migrationpb");
 }
 
+/// Cairn's own protocol for the compression of values.
+pub mod compressionpb {
+    tonic::include_proto!("compressionpb");
+}
+
 /// Cairn's own protocol for the limits and the holds of prefixes.
 pub mod prefixpb {
     tonic::include_proto!("prefixpb");

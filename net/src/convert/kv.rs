@@ -83,6 +83,7 @@ pub fn put_request(wire: pb::PutRequest) -> PutRequest {
         prev_kv: wire.prev_kv,
         ignore_value: wire.ignore_value,
         ignore_lease: wire.ignore_lease,
+        ..PutRequest::default()
     }
 }
 

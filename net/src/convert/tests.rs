@@ -87,6 +87,7 @@ fn a_transaction_round_trips_with_every_compare_and_operation() {
         prev_kv: true,
         ignore_value: true,
         ignore_lease: true,
+        ..PutRequest::default()
     };
     let delete = DeleteRangeRequest { key: "d".into(), range_end: "e".into(), prev_kv: true };
     let nested = TxnRequest { compare: compare.clone(), ..TxnRequest::default() };

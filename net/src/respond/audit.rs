@@ -16,6 +16,7 @@ use cairn_core::api::{
 };
 use cairn_core::caller::Caller;
 use cairn_core::error::{Code, Error};
+use cairn_core::feature::Feature;
 use cairn_core::types::{KeyRange, MemberId};
 use cairn_core::v2::Command;
 
@@ -241,6 +242,7 @@ fn describe(request: &Request) -> Option<(Method, Option<String>)> {
         Request::Hash => (Method::Hash, None),
         Request::MoveLeader { target } => (Method::MoveLeader, member(target)),
         Request::Snapshot => (Method::Snapshot, None),
+        Request::EnableFeature(Feature::Compression) => (Method::CompressionEnable, None),
         Request::EnableFeature(feature) => (Method::FinishConversion, Some(feature.name().to_owned())),
         Request::Downgrade { .. } => (Method::Downgrade, None),
         Request::Auth(auth) => describe_auth(auth),

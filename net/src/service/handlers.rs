@@ -9,8 +9,8 @@ use prost::{Message, Name};
 use tonic::Status;
 
 use super::{
-    Incoming, Member, auth, cluster, election, health, kv, lease, lock, maintenance, migration, prefixes,
-    watch,
+    Incoming, Member, auth, cluster, compression, election, health, kv, lease, lock, maintenance, migration,
+    prefixes, watch,
 };
 use crate::respond::Responses;
 
@@ -87,6 +87,8 @@ pub(crate) fn start(method: Method, member: Member, requests: Requests) -> Start
         Method::PrefixHold => call.one(prefixes::hold),
         Method::PrefixWrite => call.one(prefixes::write),
         Method::PrefixRelease => call.one(prefixes::release),
+        Method::CompressionStatus => call.one(compression::status),
+        Method::CompressionEnable => call.one(compression::enable),
         Method::HealthCheck => call.one(health::check),
         Method::HealthList => call.one(health::list),
         Method::HealthWatch => call.one(health::watch),

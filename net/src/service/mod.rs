@@ -7,6 +7,7 @@
 
 mod auth;
 mod cluster;
+mod compression;
 mod election;
 mod handlers;
 mod health;

@@ -19,11 +19,13 @@ const FILE: &str = "db";
 /// Keys are numbers below this bound.
 const KEYS: usize = 3000;
 
-/// Returns the key with this number. A few index keys span several blocks and share a long prefix.
+/// Returns the key with this number. A few index keys span several blocks and share a long prefix, and many have a
+/// shorter one. A value that starts with a 3 is a compact row, after which the leaves share these prefixes.
 fn key(table: Table, number: usize) -> Bytes {
     let prefix = match number % 500 {
         0 if table == Table::Index => "long".repeat(1500),
         1 if table == Table::Index => "long".repeat(20_000),
+        200..400 if table != Table::History => "a/".repeat(number / 20 % 4 * 50),
         _ => String::new(),
     };
     format!("{prefix}{number:05}").into()

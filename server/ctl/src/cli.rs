@@ -122,6 +122,9 @@ pub(crate) enum Command {
     /// Sets, lists and removes the limits of prefixes
     #[command(subcommand, override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
     Prefix(crate::prefix::PrefixCommand),
+    /// Enables the compression of values, and shows its effect
+    #[command(subcommand, override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
+    Compression(crate::compression::CompressionCommand),
     /// Prints the KV history hash of a snapshot file or a data directory
     #[command(override_usage = "<filename or data directory>", display_order = BEYOND_ETCDCTL)]
     Hashkv(utl::HashArgs),

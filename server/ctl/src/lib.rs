@@ -23,6 +23,7 @@ mod cli;
 mod client;
 mod compat;
 mod completion;
+mod compression;
 mod concurrency;
 mod convert;
 mod doctor;
@@ -182,6 +183,7 @@ async fn dispatch(mut cli: Cli, line: &[OsString]) -> Outcome {
         Command::Convert(command) => convert::run(&client, command).await,
         Command::Pod(command) => pod::run(&client, command).await,
         Command::Takeover(command) => takeover::run(&client, command).await,
+        Command::Compression(command) => compression::run(&client, command).await,
         Command::Prefix(command) => prefix::run(&client, command).await,
         Command::Top(args) => top::run(&client, args).await,
         Command::Check(command) => check::run(&client, command).await,

@@ -42,7 +42,7 @@ pub fn defragment(dir: &DataDir) -> Result<(), Fatal> {
     Reserve::new(dir).release();
     replace_database(dir, |_, copy| {
         let (file, _) = BackendFile::for_copy(copy).map_err(failed)?;
-        let copied = source.copy_to(file, backend_file::options(false));
+        let copied = cairn_core::mvcc::defragment(&source, file, backend_file::options(false));
         copied.map(drop).map_err(backend_file::copy_failed)
     })
 }

@@ -120,6 +120,10 @@ pub(crate) fn restore_from(
     let (_, mut start) = bootstrap_batch(&cluster);
     start.index = start.index.next();
     backend.commit(&cluster_batch(&cluster, start))?;
+    if snapshot.compresses()? {
+        let feature = (Table::Features, Feature::Compression.name().into(), Some(Bytes::new()));
+        backend.commit(&Batch { changes: vec![feature] })?;
+    }
     let revisions = Revisions { bump, mark_compacted: options.mark_compacted };
     let data = import::fill(&backend, &source, &dir.snap(), revisions, progress)?;
     reset_leases(&backend)?;

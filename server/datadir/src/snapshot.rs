@@ -16,9 +16,9 @@ use cairn_core::backend::tree;
 use cairn_core::bolt::has_checksum;
 use cairn_core::bolt::read::{ReadAt, ReadError, Reader};
 use cairn_core::bolt::rows::{BUCKETS, STORAGE_VERSION, decode_key_value, parse_revision_key};
-use cairn_core::bolt::write::{EachRow, Plan, Rows, WriteError};
+use cairn_core::bolt::write::{EachRow, NOTE_OFFSET, Plan, Rows, WriteError};
 use cairn_core::error::Fatal;
-use cairn_core::export::Snapshot;
+use cairn_core::export::{COMPRESSES, Snapshot};
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::apply_offline;
 use cairn_core::wal::Metadata;
@@ -122,6 +122,13 @@ impl SnapshotFile {
         let size =
             file.metadata().map_err(|error| Fatal::io(format!("open {}", path.display()), &error))?.len();
         Ok(Self { file, path, size })
+    }
+
+    /// Returns whether the snapshot comes from a cluster that compresses.
+    pub(crate) fn compresses(&self) -> Result<bool, Fatal> {
+        let mut note = [0; COMPRESSES.len()];
+        self.read_at(NOTE_OFFSET as u64, &mut note)?;
+        Ok(note == *COMPRESSES)
     }
 
     /// Checks the digest against the database. A file without a digest is truncated, or was copied from a

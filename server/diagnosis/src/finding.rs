@@ -107,6 +107,8 @@ kinds! {
     LocalClientUrl "troubleshooting.md#connections-or-requests-are-refused",
     DatabaseRepaired "troubleshooting.md#damage",
     Fragmented "alarms.md",
+    BeyondEtcdQuota "compression.md#sizes",
+    Uncompressed "compression.md#enable-it",
     Conversion "from-etcd.md#finish",
     MemberStarting "monitoring.md",
     Learner "members.md",

@@ -23,6 +23,7 @@ mod trend;
 use cairn_core::api::AlarmKind;
 use serde::Serialize;
 
+pub use self::checks::may_exceed_quota_of_etcd;
 pub use crate::checks::count_failures;
 pub use crate::finding::{Finding, Kind, Severity};
 pub use crate::journal::{Journal, Observation, Occurrence, Topic};

@@ -225,6 +225,9 @@ pub struct Report {
     pub keys: i64,
     pub db_size: u64,
     pub db_size_in_use: u64,
+    pub db_size_plain: u64,
+    /// Whether the cluster compresses. `None` if it cannot start to, as far as this report shows.
+    pub compression: Option<bool>,
     /// Not positive if the quota is unknown or off.
     pub quota: i64,
     pub leases: u64,

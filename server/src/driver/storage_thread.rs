@@ -302,7 +302,7 @@ impl Worker {
         let copy = move || {
             // Dropping this sender wakes the `select!` below, however the copy ends.
             let _done = done;
-            drop(backend.copy_to(file, backend_file::options(false))?);
+            drop(cairn_core::mvcc::defragment(&backend, file, backend_file::options(false))?);
             // The copy is durable before `swap` gives it the database's name.
             reopen_durable(path, options)
         };

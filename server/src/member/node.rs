@@ -136,6 +136,7 @@ fn node_config(config: &Config, initial_state: &InitialState) -> node::Config {
         initial_election_tick_advance: config.initial_election_tick_advance,
         pre_vote: config.pre_vote,
         allows_missing_founders: config.initial_cluster_allow_missing,
+        compresses_new_cluster: true,
         snapshot_count: config.snapshot_count,
         catchup_entries: config.snapshot_catchup_entries,
         quota_bytes: config.quota_backend_bytes,

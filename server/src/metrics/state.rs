@@ -1,5 +1,6 @@
 //! Metrics derived from the node's published [`Status`].
 
+use cairn_core::feature::Feature;
 use cairn_core::node::condition::Database;
 use cairn_core::node::{Role, Status};
 use cairn_core::types::MemberId;
@@ -25,6 +26,10 @@ pub(super) fn encode(page: &mut Page, status: &Status) {
     gauge("etcd_debugging_mvcc_db_total_size_in_bytes", help, status.db_size);
     let help = "The part of the backend's file that is in use, in bytes.";
     gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, status.db_size_in_use);
+    let help = "The bytes that would be in use if no value were compressed.";
+    gauge("cairn_backend_plain_size_bytes", help, status.db_size_plain);
+    let compresses = status.features.contains(&Feature::Compression);
+    gauge("cairn_compression_enabled", "Whether the cluster compresses its values.", one(compresses));
     gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", count(status.watch_streams));
     gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", count(status.watchers));
     let help = "Watchers that are catching up.";

@@ -78,6 +78,7 @@ fn status() -> Status {
         members: vec![member(MemberId(0xab)), member(MemberId(0xcd))],
         auth_revision: 1,
         features: Vec::new(),
+        db_size_plain: 0,
         removed_members: Vec::new(),
         appends_sent: 7,
         appends_received: 0,

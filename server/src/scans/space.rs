@@ -58,10 +58,10 @@ pub(crate) fn measure(
         if is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
     let mut tally = Tally { base, ..Tally::default() };
-    view.scan_history(&mut |_, _, kv| {
+    view.scan_lengths(|_, _, kv, value_len| {
         // The empty key marks a raised revision.
         if !kv.key.is_empty() && kv.key.starts_with(base) {
-            tally.add_version(kv.key, (kv.key.len() + kv.value.len()) as u64);
+            tally.add_version(kv.key, (kv.key.len() + value_len) as u64);
         }
         step()
     })?;

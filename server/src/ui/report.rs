@@ -6,6 +6,7 @@
 use std::sync::LazyLock;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use cairn_core::feature::Feature;
 use serde_json::{Value, json};
 
 use crate::log::{self, hex};
@@ -77,6 +78,10 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
         "volume": surroundings.volume,
         "recent": recent,
     });
+    report["dbSizePlain"] = json!(status.db_size_plain);
+    if !status.is_in_transition {
+        report["compression"] = json!(status.features.contains(&Feature::Compression));
+    }
     add_evidence(&mut report, metrics);
     report
 }

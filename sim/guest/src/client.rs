@@ -114,7 +114,7 @@ async fn perform(
         Operation::Unary(request) => request,
         Operation::Fill { key, bytes } => Request::Put(PutRequest {
             key: key.into(),
-            value: vec![b'.'; bytes].into(),
+            value: incompressible(bytes).into(),
             ..PutRequest::default()
         }),
         Operation::Watch(mut create) => {
@@ -302,4 +302,9 @@ async fn unary(
         ),
         other => panic!("the client cannot send {other:?}"),
     })
+}
+
+fn incompressible(bytes: usize) -> Vec<u8> {
+    let mut rng = cairn_core::rng::Rng::new(0);
+    std::iter::repeat_with(|| rng.next_u64().to_le_bytes()).flatten().take(bytes).collect()
 }

@@ -1,14 +1,16 @@
 //! Compares a member's replicated state with the model, while the member runs and when it starts.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use cairn_checkers::Violation;
 use cairn_core::api::RangeRequest;
+use cairn_core::bolt::rows::{put_key_value, put_revision_key};
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{HistoryLimits, RangeOutcome, StoreView};
 use cairn_core::node::Status;
 use cairn_core::node::condition::Database;
-use cairn_core::types::{Index, MemberId, Revision};
+use cairn_core::types::{Index, KeyValueRef, MemberId, Revision};
 
 use crate::model::Model;
 use crate::rule::Rule;
@@ -89,10 +91,28 @@ pub(crate) fn check_flushed(
     if !model.replay.between(found.1 - 1, found.0).iter().map(|change| &change.revision).eq(&stored) {
         return Ok(Rule::StartupState.fail(format!("{id:x} has flushed changes of {stored:?} at {found:?}")));
     }
+    // Members that store the same bytes would also agree on a wrong hash.
+    if found.1 <= 0 && flushed.hash_kv(0)?.map(|found| found.hash) != Ok(hash_of_history(flushed)?) {
+        return Ok(Rule::StartupState.fail(format!("the hash of {id:x} is not that of its plain values")));
+    }
     let expected = model.live(&all_keys().range(), found.0);
     Ok(match flushed.range(&all_keys(), None)? {
         Ok(RangeOutcome::Done(rows)) if rows.kvs == expected => Ok(()),
         rows => Rule::StartupState
             .fail(format!("{id:x} has flushed {rows:?} at {found:?}, expected {expected:?}")),
     })
+}
+
+/// Returns etcd's hash of a history that no compaction has shortened.
+fn hash_of_history(view: &StoreView) -> Result<u32, Fatal> {
+    let mut rows = b"key".to_vec();
+    view.scan_history(&mut |revision, is_deletion, kv| {
+        put_revision_key(&mut rows, revision, is_deletion);
+        put_key_value(
+            &mut rows,
+            if is_deletion { KeyValueRef { key: kv.key, ..KeyValueRef::default() } } else { kv },
+        );
+        ControlFlow::Continue(())
+    })?;
+    Ok(crc32c::crc32c(&rows))
 }

@@ -177,6 +177,7 @@ impl Cluster {
         // The wait for all initial members would use up the faults of most short runs.
         config.allows_missing_founders = world.seed % 8 != 1 || self.allows_missing_founders;
         config.features.clone_from(&features);
+        config.compresses_new_cluster = world.options.compresses_from == Some(0);
         member.is_etcd = now < member.etcd_until && world.faults_enabled;
         config.has_identities = !member.is_etcd;
         if world.options.upgrade {

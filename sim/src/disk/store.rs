@@ -205,7 +205,7 @@ impl Store {
     fn copy(&self) -> Result<Option<TreeBackend>, Fatal> {
         let Self::Tree { backend, disk, generation, .. } = self else { return Ok(None) };
         let file = create_file(disk, DEFRAG, *generation)?;
-        backend.copy_to(file, backend.options()).map(Some)
+        cairn_core::mvcc::defragment(backend, file, backend.options()).map(Some)
     }
 
     /// Stores a snapshot's rows next to the current database.

@@ -1,6 +1,7 @@
 //! The simulated operator. It changes the membership, starts added members, stops removed members, replaces
 //! damaged members, disarms alarms, and performs rolling upgrades and conversions from etcd.
 
+mod compression;
 mod conversion;
 pub(crate) mod health;
 pub(crate) mod membership;
@@ -55,6 +56,7 @@ impl Operator {
                 self.replace_broken_members(world, cluster, requests, &status);
             }
             disarm_alarms(world, cluster, requests, &status);
+            compression::advance(world, cluster, requests, &status);
         }
         upgrade::advance(world, cluster, requests);
         conversion::advance(world, cluster, requests);

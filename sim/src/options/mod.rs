@@ -113,6 +113,8 @@ pub struct Options {
     pub keys: u64,
     /// The maximum padding of a value.
     pub value_bytes: u64,
+    /// When the cluster starts to compress: at its founding if this is 0, and otherwise by the operator's command.
+    pub compresses_from: Option<u64>,
     /// The weights of the request kinds.
     pub mix: Mix,
     /// A client's pause between two requests.
@@ -308,6 +310,11 @@ impl Options {
             limits,
             upgrade: Rng::derive(seed, &[0x7570]).chance(1, 8),
             transition: false,
+            compresses_from: match seed % 8 {
+                2 => Some(0),
+                6 => Some(Rng::derive(seed, &[0x7a69]).below(seconds * SECOND + 1)),
+                _ => None,
+            },
             maintenance: Rng::derive(seed, &[0x3a17]).chance(1, 8),
             v2_clients: if Rng::derive(seed, &[0x7632]).chance(1, 4) { 3 } else { 0 },
             auth_clients: if Rng::derive(seed, &[0x6175]).chance(1, 4) { 4 } else { 0 },

@@ -41,7 +41,7 @@ fn open(disk: &SimDisk) -> Result<Recovered, String> {
 fn batch(step: u8) -> Batch {
     let row = |number: u8| {
         let key = format!("key {number:03}").into_bytes().into();
-        (Table::Index, key, Some(vec![step; 50 + usize::from(number)].into()))
+        (Table::LeaseKeys, key, Some(vec![step; 50 + usize::from(number)].into()))
     };
     Batch { changes: (0..60).map(row).collect() }
 }
@@ -52,7 +52,7 @@ fn rows(disk: &SimDisk) -> Result<Rows, String> {
     let store = Store::open(ENGINE, disk, disk.start_process(), &MemBackend::new())?;
     let view = store.backend().view()?;
     let (from, to) = (std::ops::Bound::Unbounded, std::ops::Bound::Unbounded);
-    let rows = view.range(Table::Index, from, to)?;
+    let rows = view.range(Table::LeaseKeys, from, to)?;
     rows.map(|row| row.map(|(key, value)| (key.to_vec(), value.to_vec())).map_err(String::from)).collect()
 }
 

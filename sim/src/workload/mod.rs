@@ -33,6 +33,7 @@ use self::lock::Lock;
 use self::quota::Quota;
 use self::script::{Completion, Script, ScriptHistory};
 use crate::options::Options;
+use crate::random::noise;
 use crate::random::{choose, pick};
 
 /// Generates random requests, based on what the clients know so far.
@@ -62,11 +63,13 @@ impl Generator<'_> {
         format!("k{:02}", self.rng.below(self.options.keys)).into()
     }
 
-    /// Returns a value that no other operation writes.
+    /// Returns a value that no other operation writes. Every second value compresses as far as it may.
     pub fn value(&mut self) -> Bytes {
-        let mut value = format!("v{}", self.number).into_bytes();
-        value.resize(value.len() + self.rng.below(self.options.value_bytes) as usize, b'.');
-        value.into()
+        let (number, len) = (self.number, self.rng.below(self.options.value_bytes) as usize);
+        let mut padding =
+            if number.is_multiple_of(2) { ".".repeat(len) } else { format!(".{}", noise(number, len)) };
+        padding.truncate(len);
+        format!("v{number}{padding}").into()
     }
 
     /// Returns a revision close to the newest one.

@@ -6,6 +6,7 @@ use cairn_core::error::Error;
 
 use super::Generator;
 use super::script::{Completion, Script, ScriptHistory};
+use crate::random::noise;
 
 /// The bytes of a value.
 const VALUE_BYTES: usize = 2000;
@@ -28,8 +29,8 @@ impl Script for Quota {
     fn next(&mut self, generator: &mut Generator<'_>) -> Request {
         match self {
             Self::Fill => {
-                let mut value = format!("v{}", generator.number).into_bytes();
-                value.resize(VALUE_BYTES, b'.');
+                let mut value = format!("v{}.{}", generator.number, noise(generator.number, VALUE_BYTES));
+                value.truncate(VALUE_BYTES);
                 let key = format!("q{:02}", generator.rng.below(4)).into();
                 Request::Put(PutRequest { key, value: value.into(), ..PutRequest::default() })
             }

@@ -18,6 +18,7 @@ pub fn put(generator: &mut Generator<'_>) -> PutRequest {
         prev_kv: generator.rng.chance(1, 4),
         ignore_value: generator.rng.chance(1, 16),
         ignore_lease: generator.rng.chance(1, 16),
+        ..PutRequest::default()
     };
     let is_valid = !generator.rng.chance(1, 16);
     if put.ignore_value && is_valid {

@@ -99,7 +99,11 @@ impl<'a> Cursor<'a> {
             check_level(pointer, child.level(), branch.level() - 1)?;
             *at += 1;
             if child.level() == 0 {
-                if self.previous.replace(child.clone()).is_some_and(|leaf| leaf.key(0) >= child.key(0)) {
+                if self
+                    .previous
+                    .replace(child.clone())
+                    .is_some_and(|leaf| leaf.whole_key(0) >= child.whole_key(0))
+                {
                     return Err(invalid(pointer.block, "keys are out of order"));
                 }
                 return Ok(Some((child, 0)));

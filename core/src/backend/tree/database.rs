@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use super::edit::Edit;
-use super::head::Head;
+use super::head::{Format, Head};
 use super::node::BLOCK;
 use super::pages::{HEAD_BLOCKS, Pages, invalid};
 use super::space::{Extent, Space};
@@ -51,6 +51,7 @@ pub(super) struct Database {
     writer: Mutex<Writer>,
     blocks: AtomicU64,
     blocks_in_use: AtomicU64,
+    saved: AtomicU64,
     /// The blocks of [`Writer::freed`].
     blocks_pinned: AtomicU64,
     /// The error of a head that was damaged when the file was opened.
@@ -114,6 +115,7 @@ impl Database {
             committed: Mutex::new(CommitState { head, needs, views: BTreeMap::new() }),
             blocks: AtomicU64::default(),
             blocks_in_use: AtomicU64::default(),
+            saved: AtomicU64::default(),
             blocks_pinned: AtomicU64::default(),
             writer: Mutex::new(Writer {
                 space,
@@ -132,11 +134,13 @@ impl Database {
         let committed = lock(&self.committed);
         self.blocks.store(committed.head.blocks.into(), Ordering::Relaxed);
         self.blocks_in_use.store(committed.needs.used_blocks().into(), Ordering::Relaxed);
+        self.saved.store(committed.head.saved, Ordering::Relaxed);
     }
 
     pub(super) fn size(&self) -> Size {
         let bytes = |blocks: &AtomicU64| blocks.load(Ordering::Relaxed) * BLOCK as u64;
-        Size { total: bytes(&self.blocks), in_use: bytes(&self.blocks_in_use) }
+        let saved = self.saved.load(Ordering::Relaxed);
+        Size { total: bytes(&self.blocks), in_use: bytes(&self.blocks_in_use), saved }
     }
 
     pub(super) fn pinned_bytes(&self) -> u64 {
@@ -232,11 +236,10 @@ impl Database {
             // The other head may reference blocks that this commit reuses, so it is overwritten first.
             self.write_second_head(&mut writer)?;
         }
-        if batch.changes.iter().any(|(table, ..)| table.requires_new_format())
-            && !lock(&self.committed).head.all_tables
-        {
-            // A release that lacks these tables must not find a readable head, even if either head is lost.
-            lock(&self.committed).head.all_tables = true;
+        let format = batch.changes.iter().map(Format::needed_by).max().unwrap_or_default();
+        if format > lock(&self.committed).head.format {
+            // A release that lacks this format must not find a readable head, even if either head is lost.
+            lock(&self.committed).head.format = format;
             // This writes one head in the new format, and the commit below replaces the other.
             self.write_second_head(&mut writer)?;
         }
@@ -313,8 +316,10 @@ impl Database {
         for changes in batch.changes.chunk_by(|left, right| left.0 == right.0) {
             let table = changes[0].0;
             let root = &mut head.roots[table as usize];
+            edit.shares_prefixes = head.format == Format::Compact && table.has_client_keys();
             *root = edit.update(*root, changes, table.is_append_only())?;
         }
+        head.saved = head.saved.saturating_add_signed(edit.saved);
         edit.freed.extend(last.map.map(|map| (map.block, map.blocks)));
         let (map, needs) = edit.write_map(waiting.iter().map(|(_, extent)| extent))?;
         head.map = Some(map);

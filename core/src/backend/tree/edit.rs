@@ -4,16 +4,18 @@
 //! Its old blocks become free when the commit is durable and no view needs them. Adjacent rewritten nodes
 //! form a *run* whose rows are redistributed, and an underfull run absorbs its next sibling.
 
+use std::borrow::Cow;
 use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::node::{
-    BLOCK, Child, Encoder, KEY_HEAD_BYTES, Node, Pointer, Split, node_blocks, row_len, separator,
+    BLOCK, Child, Encoder, KEY_HEAD_BYTES, Node, Pointer, common_prefix_len, node_blocks, row_len, separator,
 };
 use super::pages::{Pages, check_level, invalid};
 use super::space::{Extent, Space};
+use super::split::{Item, Split};
 use super::{TreeOptions, cursor};
 use crate::backend::{Table, no_wait};
 
@@ -36,6 +38,10 @@ pub(super) struct Edit<'a> {
     options: TreeOptions,
     /// The extents that the last commit references and this commit does not.
     pub(super) freed: Vec<Extent>,
+    /// The change of the sum of [`Table::saved_bytes`].
+    pub(super) saved: i64,
+    /// Whether the leaves of the table that is being changed get a prefix.
+    pub(super) shares_prefixes: bool,
     /// Contiguous blocks waiting to be written, starting at block `out_first`.
     out: Vec<u8>,
     out_first: u32,
@@ -68,7 +74,7 @@ struct Run<'c> {
     rows: usize,
     /// For branches: the children.
     children: Vec<Child>,
-    /// The total size of the rows or children.
+    /// The total size of the rows or children, with their whole keys.
     bytes: usize,
 }
 
@@ -97,21 +103,25 @@ impl<'c> Run<'c> {
     fn keep_rows(&mut self, leaf: &Node, rows: Range<usize>) {
         if !rows.is_empty() {
             self.rows += rows.len();
-            self.bytes += leaf.items(rows.clone()).len();
+            self.bytes += leaf.items(rows.clone()).len() + rows.len() * leaf.prefix().len();
             self.pieces.push(Piece::Old { leaf: self.old.len(), rows });
         }
     }
 
-    /// Adds the rows of a leaf, merged with the given changes.
-    fn merge(&mut self, leaf: Option<Node>, changes: Range<usize>) {
-        let (mut next, before) = (0, self.pieces.len());
+    /// Adds the rows of a leaf, merged with the given changes. Returns the change of the saved bytes.
+    fn merge(&mut self, leaf: Option<Node>, changes: Range<usize>) -> i64 {
+        let (mut next, before, mut saved) = (0, self.pieces.len(), 0);
         for number in changes {
-            let (_, key, value) = &self.changes[number];
+            let (table, key, value) = &self.changes[number];
             let (at, replaced) = leaf.as_ref().map_or((0, false), |leaf| leaf.search(next, key));
             if let Some(leaf) = &leaf {
                 self.keep_rows(leaf, next..at);
+                if replaced {
+                    saved -= i64::from(table.saved_bytes(leaf.row(at).1));
+                }
             }
             if let Some(value) = value {
+                saved += i64::from(table.saved_bytes(value));
                 self.rows += 1;
                 self.bytes += row_len(key, value);
                 self.pieces.push(Piece::New(number));
@@ -124,21 +134,36 @@ impl<'c> Run<'c> {
                 self.old.push(leaf);
             }
         }
+        saved
     }
 
-    /// Returns the size of each row in a leaf, excluding its slot.
-    fn lens(&self) -> Vec<usize> {
-        let mut lens = Vec::with_capacity(self.rows);
-        for piece in &self.pieces {
+    /// Returns the rows for a split.
+    fn items(&self, shares_prefixes: bool) -> Vec<Item> {
+        let mut items = Vec::with_capacity(self.rows);
+        let is_compressed = |row: &[u8]| self.changes[0].0.saved_bytes(row) > 0;
+        for (number, piece) in self.pieces.iter().enumerate() {
+            let before = self.pieces[..number].last().filter(|_| shares_prefixes);
+            let shared =
+                before.map_or(0, |before| common_prefix_len(&self.last_key(before), &self.first_key(piece)));
             match piece {
-                Piece::Old { leaf, rows } => lens.extend(self.old[*leaf].item_lens(rows.clone())),
+                Piece::Old { leaf, rows } => {
+                    let (leaf, prefix_len) = (&self.old[*leaf], self.old[*leaf].prefix().len());
+                    items.extend(rows.clone().zip(leaf.item_lens(rows.clone())).map(|(at, len)| {
+                        let shared = match shares_prefixes && at > rows.start {
+                            true => prefix_len + common_prefix_len(leaf.key(at - 1), leaf.key(at)),
+                            false => shared,
+                        };
+                        Item { len: prefix_len + len, shared, is_compressed: is_compressed(leaf.row(at).1) }
+                    }));
+                }
                 Piece::New(number) => {
                     let (_, key, value) = &self.changes[*number];
-                    lens.push(row_len(key, value.as_deref().unwrap_or_default()));
+                    let row = value.as_deref().unwrap_or_default();
+                    items.push(Item { len: row_len(key, row), shared, is_compressed: is_compressed(row) });
                 }
             }
         }
-        lens
+        items
     }
 
     /// Takes `rows` rows from `next`, the run's remaining pieces in reverse order.
@@ -161,17 +186,17 @@ impl<'c> Run<'c> {
         taken
     }
 
-    fn first_key(&self, piece: &Piece) -> &[u8] {
+    fn first_key(&self, piece: &Piece) -> Cow<'_, [u8]> {
         match piece {
-            Piece::Old { leaf, rows } => self.old[*leaf].key(rows.start),
-            Piece::New(number) => &self.changes[*number].1,
+            Piece::Old { leaf, rows } => self.old[*leaf].whole_key(rows.start),
+            Piece::New(number) => Cow::Borrowed(&self.changes[*number].1),
         }
     }
 
-    fn last_key(&self, piece: &Piece) -> &[u8] {
+    fn last_key(&self, piece: &Piece) -> Cow<'_, [u8]> {
         match piece {
-            Piece::Old { leaf, rows } => self.old[*leaf].key(rows.end - 1),
-            Piece::New(number) => &self.changes[*number].1,
+            Piece::Old { leaf, rows } => self.old[*leaf].whole_key(rows.end - 1),
+            Piece::New(number) => Cow::Borrowed(&self.changes[*number].1),
         }
     }
 }
@@ -183,6 +208,8 @@ impl<'a> Edit<'a> {
             space,
             options,
             freed: Vec::new(),
+            saved: 0,
+            shares_prefixes: false,
             out: Vec::new(),
             out_first: 0,
             unsynced: 0,
@@ -203,7 +230,7 @@ impl<'a> Edit<'a> {
         self.root = root;
         self.requested = 0;
         match root {
-            None => run.merge(None, 0..changes.len()),
+            None => self.saved += run.merge(None, 0..changes.len()),
             Some(root) => {
                 let from = Child { from: Bytes::new(), at: root };
                 level = self.add(&mut run, from, None, 0..changes.len(), dense)?;
@@ -248,7 +275,7 @@ impl<'a> Edit<'a> {
             run.from = child.from.clone();
         }
         if level == 0 {
-            run.merge(Some(node), changes);
+            self.saved += run.merge(Some(node), changes);
         } else {
             let children = self.update_children(&node, child.from, run.changes, changes, dense)?;
             run.bytes += children.iter().map(Child::len).sum::<usize>();
@@ -340,8 +367,10 @@ impl<'a> Edit<'a> {
         if level == 0 {
             self.write_leaves(run, dense, nodes)?;
         } else {
-            let lens = run.children.iter().map(|child| child.len() + KEY_HEAD_BYTES);
-            for range in (Split { dense, items_min: 2 }).apply(lens) {
+            let item =
+                |child: &Child| Item { len: child.len() + KEY_HEAD_BYTES, shared: 0, is_compressed: false };
+            for range in (Split { dense, items_min: 2 }).apply(&Vec::from_iter(run.children.iter().map(item)))
+            {
                 let children = &run.children[range];
                 let at = self.write_branch(level, children)?;
                 nodes.push(Child { from: children[0].from.clone(), at });
@@ -352,24 +381,26 @@ impl<'a> Edit<'a> {
     }
 
     fn write_leaves(&mut self, run: &mut Run<'_>, dense: bool, nodes: &mut Vec<Child>) -> io::Result<()> {
-        if node_blocks(0, run.rows, run.bytes) == 1 {
-            let at = self.write_leaf(run, &run.pieces, run.rows, run.bytes)?;
+        let (prefix, bytes) = self.share_prefix(run, &run.pieces, run.rows, run.bytes);
+        if node_blocks(0, run.rows, bytes) == 1 {
+            let at = self.write_leaf(run, &run.pieces, &prefix, run.rows, bytes)?;
             nodes.push(Child { from: run.from.clone(), at });
             return Ok(());
         }
-        let lens = run.lens();
+        let items = run.items(self.shares_prefixes);
         let mut next = std::mem::take(&mut run.pieces);
         next.reverse();
         let mut from = run.from.clone();
-        for rows in (Split { dense, items_min: 1 }).apply(lens.iter().copied()) {
+        for rows in (Split { dense, items_min: 1 }).apply(&items) {
             (self.options.pause)();
-            let bytes = lens[rows.clone()].iter().sum();
+            let bytes = items[rows.clone()].iter().map(|item| item.len).sum();
             let pieces = Run::take(&mut next, rows.len());
-            let at = self.write_leaf(run, &pieces, rows.len(), bytes)?;
+            let (prefix, bytes) = self.share_prefix(run, &pieces, rows.len(), bytes);
+            let at = self.write_leaf(run, &pieces, &prefix, rows.len(), bytes)?;
             nodes.push(Child { from, at });
             from = match (pieces.last(), next.last()) {
                 (Some(last), Some(next)) => {
-                    Bytes::copy_from_slice(separator(run.last_key(last), run.first_key(next)))
+                    Bytes::copy_from_slice(separator(&run.last_key(last), &run.first_key(next)))
                 }
                 _ => break,
             };
@@ -377,16 +408,31 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
+    /// Returns the prefix of a leaf whose rows have `bytes` with their whole keys, and the leaf's bytes with that prefix.
+    fn share_prefix(&self, run: &Run<'_>, pieces: &[Piece], rows: usize, bytes: usize) -> (Vec<u8>, usize) {
+        let Some((first, last)) =
+            pieces.first().zip(pieces.last()).filter(|_| self.shares_prefixes && rows > 1)
+        else {
+            return (Vec::new(), bytes);
+        };
+        let mut prefix = run.first_key(first).into_owned();
+        prefix.truncate(common_prefix_len(&prefix, &run.last_key(last)));
+        let bytes = bytes - (rows - 1) * prefix.len();
+        (prefix, bytes)
+    }
+
     fn write_leaf(
         &mut self,
         run: &Run<'_>,
         pieces: &[Piece],
+        prefix: &[u8],
         rows: usize,
         bytes: usize,
     ) -> io::Result<Pointer> {
         let blocks = node_blocks(0, rows, bytes);
         let (block, node) = self.allocate(blocks)?;
         let mut encoder = Encoder::new(node, 0, rows, bytes);
+        encoder.prefix(prefix);
         for piece in pieces {
             match piece {
                 Piece::Old { leaf, rows } => encoder.rows(&run.old[*leaf], rows.clone()),

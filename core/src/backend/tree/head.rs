@@ -9,16 +9,11 @@ use std::io;
 
 use super::node::{BLOCK, Pointer, u32_at};
 use super::pages::{HEAD_BLOCKS, read_exact};
-use crate::backend::Table;
+use crate::backend::{RowChange, Table};
 use crate::disk::{DiskFile, SECTOR};
 
 /// The first bytes of a database file.
 const MAGIC: [u8; 8] = *b"CAIRN-DB";
-/// The format of a file with no rows in newer tables ([`Table::requires_new_format`]). Release 0.1.0 can read
-/// it.
-const FORMAT_BASE: u32 = 2;
-/// The same layout, with all tables allowed.
-const FORMAT_ALL_TABLES: u32 = 3;
 const LEN: usize = SECTOR as usize;
 /// The offsets of the two copies within the block.
 const COPY_OFFSETS: [usize; 2] = [0, BLOCK / 2];
@@ -26,7 +21,30 @@ const NUMBER_OFFSET: usize = 12;
 const BLOCKS_OFFSET: usize = 20;
 const MAP_OFFSET: usize = 24;
 const ROOTS_OFFSET: usize = MAP_OFFSET + Pointer::LEN;
+const SAVED_OFFSET: usize = CHECKSUM_OFFSET - 8;
 const CHECKSUM_OFFSET: usize = LEN - 4;
+
+/// What a file may contain. Each format includes the earlier ones, and a file's format never decreases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Format {
+    /// No rows in newer tables ([`Table::requires_new_format`]). Release 0.1.0 can read it.
+    #[default]
+    Base = 2,
+    AllTables = 3,
+    /// Compact rows, and leaves with a prefix.
+    Compact = 4,
+}
+
+impl Format {
+    /// Returns the first format that allows a change.
+    pub(super) fn needed_by((table, _, row): &RowChange) -> Self {
+        match row {
+            Some(row) if table.is_compact_row(row) => Self::Compact,
+            _ if table.requires_new_format() => Self::AllTables,
+            _ => Self::Base,
+        }
+    }
+}
 
 /// The description of one commit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,8 +53,9 @@ pub(super) struct Head {
     pub(super) number: u64,
     /// The file's length in blocks.
     pub(super) blocks: u32,
-    /// Whether newer tables may have rows. Once set, it stays set.
-    pub(super) all_tables: bool,
+    pub(super) format: Format,
+    /// The sum of [`Table::saved_bytes`] over all rows.
+    pub(super) saved: u64,
     /// The location of the [`super::space::Space`] bitmap.
     pub(super) map: Option<Pointer>,
     pub(super) roots: [Option<Pointer>; Table::ALL.len()],
@@ -59,7 +78,7 @@ pub fn is_database(file: &dyn DiskFile) -> bool {
 pub fn is_newer_format(file: &dyn DiskFile) -> bool {
     copy_offsets().filter_map(|offset| read_copy(file, offset)).any(|bytes| {
         let is_intact = crc32fast::hash(&bytes[..CHECKSUM_OFFSET]) == u32_at(&bytes, CHECKSUM_OFFSET);
-        is_intact && bytes[..8] == MAGIC && u32_at(&bytes, 8) > FORMAT_ALL_TABLES
+        is_intact && bytes[..8] == MAGIC && u32_at(&bytes, 8) > Format::Compact as u32
     })
 }
 
@@ -130,8 +149,8 @@ impl Head {
     fn to_bytes(self) -> [u8; LEN] {
         let mut bytes = [0; LEN];
         bytes[..8].copy_from_slice(&MAGIC);
-        let format = if self.all_tables { FORMAT_ALL_TABLES } else { FORMAT_BASE };
-        bytes[8..NUMBER_OFFSET].copy_from_slice(&format.to_le_bytes());
+        bytes[8..NUMBER_OFFSET].copy_from_slice(&(self.format as u32).to_le_bytes());
+        bytes[SAVED_OFFSET..CHECKSUM_OFFSET].copy_from_slice(&self.saved.to_le_bytes());
         bytes[NUMBER_OFFSET..BLOCKS_OFFSET].copy_from_slice(&self.number.to_le_bytes());
         bytes[BLOCKS_OFFSET..MAP_OFFSET].copy_from_slice(&self.blocks.to_le_bytes());
         for (at, pointer) in [self.map].iter().chain(&self.roots).enumerate() {
@@ -153,25 +172,29 @@ impl Head {
                 MAGIC.escape_ascii()
             ));
         }
-        let format = u32_at(bytes, 8);
-        if ![FORMAT_BASE, FORMAT_ALL_TABLES].contains(&format) {
-            return Err(format!(
-                "unsupported format {format} at offset {} (supported: {FORMAT_BASE}, {FORMAT_ALL_TABLES})",
-                offset + 8
-            ));
-        }
+        let format = match u32_at(bytes, 8) {
+            2 => Format::Base,
+            3 => Format::AllTables,
+            4 => Format::Compact,
+            other => {
+                return Err(format!(
+                    "unsupported format {other} at offset {} (supported: 2, 3, 4)",
+                    offset + 8
+                ));
+            }
+        };
         let (found, expected) = (crc32fast::hash(&bytes[..CHECKSUM_OFFSET]), u32_at(bytes, CHECKSUM_OFFSET));
         if found != expected {
             return Err(format!(
                 "the head at offset {offset} of the file is damaged: its checksum is {found:08x}, not {expected:08x}"
             ));
         }
-        let mut number = [0; 8];
-        number.copy_from_slice(&bytes[NUMBER_OFFSET..BLOCKS_OFFSET]);
+        let u64_at = |at| u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << u32::BITS;
         let mut head = Self {
-            number: u64::from_le_bytes(number),
+            number: u64_at(NUMBER_OFFSET),
             blocks: u32_at(bytes, BLOCKS_OFFSET),
-            all_tables: format == FORMAT_ALL_TABLES,
+            format,
+            saved: u64_at(SAVED_OFFSET),
             map: pointer(bytes, MAP_OFFSET),
             ..Self::default()
         };

@@ -15,6 +15,8 @@ use std::io;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
+use bytes::Bytes;
+
 use self::database::Database;
 use self::view::TreeView;
 use super::{Backend, Batch, Size, Table, View};
@@ -33,6 +35,7 @@ mod read_ahead;
 mod remains;
 mod scrub;
 mod space;
+mod split;
 mod strays;
 #[cfg(test)]
 mod tests;
@@ -136,6 +139,16 @@ impl TreeBackend {
     /// # Errors
     /// Reading or writing failed. This backend is unaffected.
     pub fn copy_to(&self, file: impl DiskFile + 'static, options: TreeOptions) -> Result<TreeBackend, Fatal> {
+        self.copy_with(file, options, |_, _, row| Ok(row))
+    }
+
+    /// Like [`TreeBackend::copy_to`], but passes each row with its table and key through `rewrite`.
+    pub(crate) fn copy_with(
+        &self,
+        file: impl DiskFile + 'static,
+        options: TreeOptions,
+        rewrite: fn(Table, &[u8], Bytes) -> Result<Bytes, Fatal>,
+    ) -> Result<TreeBackend, Fatal> {
         let source = self.view()?;
         let copy = TreeBackend::open(file, options)?;
         let mut batch = Batch::default();
@@ -144,6 +157,7 @@ impl TreeBackend {
             for row in source.range(table, Bound::Unbounded, Bound::Unbounded)? {
                 let (key, value) = row?;
                 bytes += key.len() + value.len();
+                let value = rewrite(table, &key, value)?;
                 batch.changes.push((table, key, Some(value)));
                 if bytes >= COPY_BYTES {
                     copy.commit(&std::mem::take(&mut batch))?;

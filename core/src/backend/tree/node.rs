@@ -1,8 +1,8 @@
-//! The encoding of a node, and the rules for splitting rows or children into nodes.
+//! The encoding of a node.
 //!
 //! ```text
 //! node    level 1 (0 for a leaf; 0x80 is set in a wide node, which is larger than 64 KiB), prefix 1,
-//!         items 2, length 4 | slots | items | padding to the end of the last block
+//!         items 2, length 4 | slots | a leaf's prefix | items | padding to the end of the last block
 //! slot    item offset 2 (4 in a wide node); in a branch also the key's head 4
 //! row     key length 2 (0xffff: 4 more bytes follow), key, value
 //! child   block 4, blocks 4, checksum 4, lower bound of the child's keys
@@ -11,6 +11,9 @@
 //! The keys of all children of a branch except the first share their first `prefix` bytes. The next four
 //! bytes are the key's *head*. Most searches compare only heads, which touches just a few CPU cache lines.
 //!
+//! A leaf may store the common start of its keys once, and then its rows have only the rest of each key. The header has
+//! the length of that prefix, or 255 for any greater length.
+//!
 //! A node is one 4 KiB block, or several contiguous blocks if its rows would otherwise pack badly. A row
 //! larger than two blocks gets its own leaf, so that its neighbours can change without rewriting it. A node's
 //! checksum is stored in its parent.
@@ -18,6 +21,7 @@
 //! **Invariant:** items are sorted by key. A child's key lies between the greatest key of the preceding
 //! subtree and the least key of its own subtree.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::ops::Range;
 
@@ -27,8 +31,8 @@ use crate::backend::small_bytes::compare;
 
 /// The file's unit of writing and allocation.
 pub(super) const BLOCK: usize = 4096;
-const HEADER_BYTES: usize = 8;
-const SLOT_BYTES: usize = 2;
+pub(super) const HEADER_BYTES: usize = 8;
+pub(super) const SLOT_BYTES: usize = 2;
 const WIDE_SLOT_BYTES: usize = 4;
 /// The size of the key head in a branch's slot.
 pub(super) const KEY_HEAD_BYTES: usize = 4;
@@ -36,8 +40,6 @@ pub(super) const KEY_HEAD_BYTES: usize = 4;
 const FLAG_WIDE: u8 = 0x80;
 /// Replaces a key length that does not fit in two bytes.
 const LARGE_KEY: u16 = u16::MAX;
-/// A row larger than this gets its own leaf.
-const LARGE_ROW_BYTES: usize = 2 * BLOCK;
 
 /// A node's location and expected checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,10 +129,11 @@ impl Node {
     /// The size of the header and of the first slot's low bytes.
     pub(super) const START_BYTES: usize = HEADER_BYTES + SLOT_BYTES;
 
-    /// Returns whether the first item follows the slots, which rules out most other data without reading further.
+    /// Returns whether the first item follows the slots and the prefix, which rules out most other data without reading further.
     pub(super) fn may_start_with(start: &[u8; Self::START_BYTES]) -> bool {
         let items_offset = HEADER_BYTES + usize::from(u16_at(start, 2)) * slot_len(start[0]);
-        u16_at(start, HEADER_BYTES) == items_offset as u16
+        let prefix_len = u16_at(start, HEADER_BYTES).wrapping_sub(items_offset as u16);
+        prefix_len.min(255) == if start[0] & !FLAG_WIDE == 0 { start[1].into() } else { 0 }
     }
 
     /// Verifies and wraps the node in `blocks`, which must contain at least one block.
@@ -149,8 +152,12 @@ impl Node {
     fn is_in_bounds(&self) -> bool {
         let (count, is_leaf) = (self.len(), self.level() == 0);
         let used = &self.0[..self.start(count)];
-        let mut start = HEADER_BYTES + count * slot_len(used[0]);
-        if count == 0 || start > used.len() || self.start(0) != start {
+        let slots_end = HEADER_BYTES + count * slot_len(used[0]);
+        if count == 0 || slots_end > used.len() {
+            return false;
+        }
+        let mut start = self.start(0);
+        if start.checked_sub(slots_end).map(short_len) != Some(if is_leaf { used[1] } else { 0 }) {
             return false;
         }
         for end in self.ends(0..count) {
@@ -231,7 +238,25 @@ impl Node {
         &self.0[self.start(items.start)..self.start(items.end)]
     }
 
-    /// Returns the key and value of a leaf's row.
+    /// Returns the start of a leaf's keys that its rows leave out.
+    #[inline]
+    pub(super) fn prefix(&self) -> &[u8] {
+        if self.0[1] == 0 {
+            &[]
+        } else {
+            &self.0[HEADER_BYTES + self.len() * slot_len(self.0[0])..self.start(0)]
+        }
+    }
+
+    /// Returns the whole key of a leaf's row.
+    pub(super) fn whole_key(&self, at: usize) -> Cow<'_, [u8]> {
+        match (self.prefix(), self.key(at)) {
+            ([], key) => key.into(),
+            (prefix, rest) => [prefix, rest].concat().into(),
+        }
+    }
+
+    /// Returns the key after the [prefix](Self::prefix), and the value, of a leaf's row.
     pub(super) fn row(&self, at: usize) -> (&[u8], &[u8]) {
         row(self.item(at))
     }
@@ -241,6 +266,7 @@ impl Node {
         self.0.slice_ref(piece)
     }
 
+    /// Returns a child's key, or a row's key after the [prefix](Self::prefix).
     pub(super) fn key(&self, at: usize) -> &[u8] {
         let item = self.item(at);
         if self.level() == 0 { row(item).0 } else { &item[Pointer::LEN..] }
@@ -255,9 +281,12 @@ impl Node {
         Child { from: self.share(self.key(at)), at: self.pointer(at) }
     }
 
-    /// Returns the first item at or after `from` whose key is at least `key`, and whether the keys are equal.
+    /// Returns the first row of a leaf at or after `from` whose key is at least `key`, and whether the keys are equal.
     pub(super) fn search(&self, from: usize, key: &[u8]) -> (usize, bool) {
         let (mut low, mut high) = (from, self.len());
+        let Some(key) = key.strip_prefix(self.prefix()) else {
+            return (if key < self.prefix() { low } else { high }, false);
+        };
         while low < high {
             let middle = low.midpoint(high);
             match compare(self.key(middle), key) {
@@ -300,6 +329,11 @@ impl Node {
     }
 }
 
+/// Returns a prefix's length as a header stores it.
+fn short_len(len: usize) -> u8 {
+    u8::try_from(len).unwrap_or(u8::MAX)
+}
+
 /// Returns the slot size of a node with this first byte.
 fn slot_len(first: u8) -> usize {
     let offset = if first & FLAG_WIDE == 0 { SLOT_BYTES } else { WIDE_SLOT_BYTES };
@@ -324,6 +358,7 @@ pub(super) struct Encoder<'a> {
     node: &'a mut [u8],
     slot: usize,
     at: usize,
+    prefix_len: usize,
 }
 
 impl<'a> Encoder<'a> {
@@ -335,7 +370,13 @@ impl<'a> Encoder<'a> {
         node[2..4].copy_from_slice(&count.to_le_bytes());
         let total = u32::try_from(len).expect("the request size is limited");
         node[4..8].copy_from_slice(&total.to_le_bytes());
-        Self { node, slot: HEADER_BYTES, at: len - bytes }
+        Self { node, slot: HEADER_BYTES, at: len - bytes, prefix_len: 0 }
+    }
+
+    /// Starts a leaf with a prefix that all its keys have. The prefix counts among the announced bytes.
+    pub(super) fn prefix(&mut self, prefix: &[u8]) {
+        (self.node[1], self.prefix_len) = (short_len(prefix.len()), prefix.len());
+        self.put(prefix);
     }
 
     fn put(&mut self, bytes: &[u8]) {
@@ -353,6 +394,13 @@ impl<'a> Encoder<'a> {
 
     /// Copies rows from another leaf.
     pub(super) fn rows(&mut self, leaf: &Node, rows: Range<usize>) {
+        if leaf.prefix().len() != self.prefix_len {
+            let mut key = leaf.prefix().to_vec();
+            return rows.map(|at| leaf.row(at)).for_each(|(rest, value)| {
+                key.splice(leaf.prefix().len().., rest.iter().copied());
+                self.row(&key, value);
+            });
+        }
         let (from, to) = (leaf.start(rows.start), self.at);
         self.put(leaf.items(rows.clone()));
         if (self.node[0] | leaf.0[0]) & FLAG_WIDE == 0 {
@@ -372,6 +420,7 @@ impl<'a> Encoder<'a> {
     }
 
     pub(super) fn row(&mut self, key: &[u8], value: &[u8]) {
+        let key = &key[self.prefix_len..];
         self.begin(self.at);
         match u16::try_from(key.len()) {
             Ok(len) if len != LARGE_KEY => self.put(&len.to_le_bytes()),
@@ -409,57 +458,8 @@ impl<'a> Encoder<'a> {
     }
 }
 
-/// The rules for splitting items into nodes.
-pub(super) struct Split {
-    /// Fill nodes completely, because no rows will be inserted between existing rows.
-    pub(super) dense: bool,
-    /// The minimum number of items in every node but the last. With one child per branch, the tree would grow
-    /// without end.
-    pub(super) items_min: usize,
-}
-
-impl Split {
-    /// Splits items of these sizes into nodes and returns each node's item range.
-    pub(super) fn apply(&self, lens: impl Iterator<Item = usize> + Clone) -> Vec<Range<usize>> {
-        let room = BLOCK - HEADER_BYTES;
-        let (mut count, mut total) = (0, 0);
-        lens.clone().for_each(|len| (count, total) = (count + 1, total + len + SLOT_BYTES));
-        let target = if self.dense || total <= room {
-            room
-        } else {
-            // Aim for nodes of equal size, each with a tenth left free for later inserts.
-            total.div_ceil(total.div_ceil(room / 10 * 9))
-        };
-        let mut nodes = Vec::with_capacity(total / target + 1);
-        let (mut first, mut size) = (0, HEADER_BYTES);
-        for (at, len) in lens.enumerate() {
-            let len = len + SLOT_BYTES;
-            let blocks = size.div_ceil(BLOCK);
-            let full = if size > LARGE_ROW_BYTES || len > LARGE_ROW_BYTES {
-                true
-            } else if size + len <= blocks * BLOCK {
-                blocks == 1 && size - HEADER_BYTES + len / 2 > target
-            } else {
-                // Extend the node by a block if more than a quarter of it would otherwise stay empty.
-                // Fuller leaves would make a database about 15% smaller, but each read of a 3 KB value
-                // would move 16 KiB.
-                size * 4 >= blocks * BLOCK * 3
-            };
-            if full && at >= first + self.items_min {
-                nodes.push(first..at);
-                (first, size) = (at, HEADER_BYTES);
-            }
-            size += len;
-        }
-        if first < count {
-            nodes.push(first..count);
-        }
-        nodes
-    }
-}
-
 /// Returns the length of the common prefix of two keys.
-fn common_prefix_len(left: &[u8], right: &[u8]) -> usize {
+pub(super) fn common_prefix_len(left: &[u8], right: &[u8]) -> usize {
     left.iter().zip(right).take_while(|(left, right)| left == right).count()
 }
 
@@ -474,19 +474,6 @@ mod tests {
 
     use super::*;
     use crate::rng::Rng;
-
-    #[test]
-    fn rows_are_split_so_that_blocks_are_full() {
-        let split = |dense, lens: &[usize]| Split { dense, items_min: 1 }.apply(lens.iter().copied());
-        assert_eq!(split(true, &[]), []);
-        assert_eq!(split(true, &[1000; 9]), [0..4, 4..8, 8..9]);
-        assert_eq!(split(false, &[1000; 5]), [0..3, 3..5], "halves");
-        // Rows slightly larger than half a block are packed three to two blocks.
-        assert_eq!(split(true, &[2100; 6]), [0..3, 3..6]);
-        assert_eq!(split(false, &[10, 10, 9000, 10, 10]), [0..2, 2..3, 3..5], "a large row is alone");
-        let branches = Split { dense: false, items_min: 2 };
-        assert_eq!(branches.apply([9000; 5].into_iter()), [0..2, 2..4, 4..5]);
-    }
 
     #[test]
     fn a_separator_is_short_and_between() {

@@ -128,7 +128,9 @@ impl Remains {
     /// Returns the rows of a stray in ascending order. There are none if the leaf has become unreadable.
     pub fn stray_rows(&self, stray: &Stray) -> Vec<(Bytes, Bytes)> {
         let Ok(leaf) = self.pages.read(stray.at) else { return Vec::new() };
-        (0..leaf.len()).map(|at| leaf.row(at)).map(|(key, row)| (leaf.share(key), leaf.share(row))).collect()
+        (0..leaf.len())
+            .map(|at| (leaf.whole_key(at).into_owned().into(), leaf.share(leaf.row(at).1)))
+            .collect()
     }
 
     /// Returns the bytes of those nodes of a gap in which some rows may be intact. Unreadable blocks read as zeros.
@@ -175,8 +177,7 @@ impl Remains {
                 let to = if item + 1 < node.len() { Some(node.key(item + 1)) } else { to };
                 self.walk((node.pointer(item), Some(below)), (from, to), visit, gaps)?;
             } else {
-                let (key, value) = node.row(item);
-                visit(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))?;
+                visit(node.whole_key(item).into_owned().into(), Bytes::copy_from_slice(node.row(item).1))?;
             }
         }
         Ok(())

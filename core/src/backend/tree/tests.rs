@@ -264,7 +264,7 @@ fn foreign_truncated_and_unsupported_files_are_rejected() {
     let mut other = image;
     (0..4).for_each(|copy| other[copy * BLOCK / 2 + 8] = 1);
     let fatal = open(&disk_with(&other)).unwrap_err();
-    assert!(fatal.message.contains("unsupported format 1 at offset 8 (supported: 2, 3)"), "{fatal}");
+    assert!(fatal.message.contains("unsupported format 1 at offset 8 (supported: 2, 3, 4)"), "{fatal}");
 }
 
 /// A file with faults that a test can switch on and off.

@@ -107,17 +107,23 @@ impl TreeView {
         end: Bound<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), Fatal> {
-        let mut last: Option<Node> = None;
+        let (mut last, mut whole) = (None::<Node>, Vec::new());
         loop {
             (self.database.options.pause)();
             let next = cursor.leaf().map_err(|error| {
-                let last = last.as_ref().map_or(key_of(start), |leaf| leaf.key(leaf.len() - 1));
-                unreadable(table, "after key", last, &error)
+                let last = last.as_ref().map_or(key_of(start).into(), |leaf| leaf.whole_key(leaf.len() - 1));
+                unreadable(table, "after key", &last, &error)
             })?;
             let Some((leaf, at)) = next else { return Ok(()) };
-            let until = rows_until(&leaf, end);
+            let (until, prefix) = (rows_until(&leaf, end), leaf.prefix());
+            prefix.clone_into(&mut whole);
             for at in at..until {
-                let (key, value) = leaf.row(at);
+                let (mut key, value) = leaf.row(at);
+                if !prefix.is_empty() {
+                    whole.truncate(prefix.len());
+                    whole.extend_from_slice(key);
+                    key = &whole;
+                }
                 if let ControlFlow::Break(()) = visit(key, value)? {
                     return Ok(());
                 }
@@ -147,8 +153,8 @@ impl Rows<'_> {
         let next = self.cursor.leaf();
         let last = self.leaf.take();
         let next = next.map_err(|error| {
-            let key = last.as_ref().map_or(&b""[..], |(leaf, ..)| leaf.key(leaf.len() - 1));
-            unreadable(self.table, "after key", key, &error)
+            let key = last.as_ref().map(|(leaf, ..)| leaf.whole_key(leaf.len() - 1));
+            unreadable(self.table, "after key", &key.unwrap_or_default(), &error)
         })?;
         let end = self.end.as_ref().map(Bytes::as_ref);
         self.leaf = next.map(|(leaf, at)| {
@@ -166,9 +172,9 @@ impl Iterator for Rows<'_> {
         loop {
             let (leaf, at, until) = self.leaf.as_mut()?;
             if *at < *until {
-                let (key, value) = leaf.row(*at);
+                let row = (leaf.whole_key(*at).into_owned().into(), copy_or_share(leaf, leaf.row(*at).1));
                 *at += 1;
-                return Some(Ok((Bytes::copy_from_slice(key), copy_or_share(leaf, value))));
+                return Some(Ok(row));
             }
             if *until < leaf.len() {
                 return None;

@@ -38,7 +38,7 @@ impl Store {
                 let (create_revision, version, lease) = (kv.create_revision, kv.version.max(1), kv.lease);
                 (Meta { create_revision, version, lease, tombstone: false, prev }, &kv.value)
             };
-            self.write(&kv.key, value, change.revision(), meta);
+            self.write(&kv.key, value, self.compress(value).as_deref(), change.revision(), meta)?;
             if !kv.key.is_empty() {
                 self.keys += i64::from(!change.deleted) - i64::from(live.is_some());
             }

@@ -55,6 +55,11 @@ impl Peers {
         self.runs_cairn(peer) && !replica.state.is_in_transition()
     }
 
+    /// Returns whether a peer has announced other features, but not this one.
+    pub(crate) fn any_lacks(&self, feature: Feature) -> bool {
+        self.features.values().any(|features| !features.contains(&feature))
+    }
+
     /// Checks that a command of this feature may be proposed.
     pub(crate) fn check_feature(&self, replica: &Replica, feature: Feature) -> Result<(), Error> {
         // In a transition, the encoder refuses what etcd lacks.

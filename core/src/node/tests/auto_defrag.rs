@@ -18,7 +18,8 @@ fn cluster() -> (TestCluster, MemberId, MemberId) {
 
 /// Overrides a member's size until its next flush, because the in-memory backend has no free space.
 fn set_size(cluster: &mut TestCluster, id: MemberId, total_mib: u64, in_use_mib: u64) {
-    cluster.member(id).node.upkeep.space.size = Size { total: total_mib * MIB, in_use: in_use_mib * MIB };
+    cluster.member(id).node.upkeep.space.size =
+        Size { total: total_mib * MIB, in_use: in_use_mib * MIB, saved: 0 };
 }
 
 fn started(cluster: &TestCluster) -> Vec<MemberId> {

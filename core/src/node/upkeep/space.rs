@@ -182,7 +182,7 @@ impl Space {
     pub(crate) fn reported_size(&self, replica: &Replica) -> Size {
         let unflushed = replica.state.store().unflushed_bytes();
         let in_use = self.size.in_use + unflushed - unflushed % crate::bolt::PAGE_SIZE as u64;
-        Size { total: self.size.total.max(in_use), in_use }
+        Size { total: self.size.total.max(in_use), in_use, ..self.size }
     }
 
     /// Returns whether `cost` more bytes fit in the quota, counting unflushed changes.

@@ -35,6 +35,7 @@ use super::appends::Appends;
 use super::apply_queue::ApplyQueue;
 use super::condition::Modes;
 use super::consensus::Consensus;
+use super::first_features::FirstFeatures;
 use super::founding::Founding;
 use super::job::Done;
 use super::leadership::Leadership;
@@ -135,6 +136,7 @@ impl Node {
             peers: Peers::new(identities),
             leadership: Leadership::new(&replica),
             publish: Publish::default(),
+            first_features: FirstFeatures::default(),
             requests: Requests::default(),
             proposals: Proposals::default(),
             confirmation,

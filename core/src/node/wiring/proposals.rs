@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::api::Request;
 use crate::caller::Caller;
 use crate::command::{Command, CommandId, Op};
+use crate::compression;
 use crate::error::Error;
 use crate::feature::Feature;
 use crate::node::condition::{Limit, Source};
@@ -129,7 +130,10 @@ impl Node {
             return self.read(id, Pending { wait: Wait::Refusal, ..pending });
         }
         self.requests.insert(id, pending);
-        self.route_or_wait(Proposal { id: command.id, kind, data });
+        let (id, compresses) = (command.id, self.replica.state.uses(Feature::Compression));
+        let may_shrink = compresses && data.len() > compression::VALUE_BYTES_MIN;
+        let data = may_shrink.then(|| command.encode_compressed()).flatten().unwrap_or(data);
+        self.route_or_wait(Proposal { id, kind, data });
     }
 
     /// Refuses a write under NOSPACE or a limit with the error that its command would get, but without a log entry. The

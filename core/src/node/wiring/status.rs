@@ -155,6 +155,7 @@ impl Node {
             requests: self.requests.len(),
             db_size: size.total,
             db_size_in_use: size.in_use,
+            db_size_plain: size.plain(),
             quota_bytes: self.quota(),
             watch_streams: watch.streams,
             watchers: watch.watchers,
@@ -227,6 +228,7 @@ impl Node {
             errors,
             is_learner: self.replica.is_learner(),
             downgrade: self.replica.state.downgrade().map(str::to_owned),
+            db_size_plain: self.feature_enabled(Feature::Compression).then(|| size.plain()),
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Spurious wakeups are harmless, because every deadline is compared with the time of the input.
 
-use crate::command::Op;
+use crate::command::{ClusterChange, Op};
 use crate::node::condition::{Campaign, Limit};
 use crate::node::peer_message::PeerMessage;
 use crate::node::{Node, NodeEvent, Wakeup, WakeupReason};
@@ -149,6 +149,7 @@ impl Node {
             self.replica.consensus.step_down();
         }
         self.dismiss_roll_calls();
+        self.propose_first_features();
         self.drive_space();
         self.drive_prefixes();
         self.leadership.evidence.tick(&self.replica);
@@ -198,8 +199,19 @@ impl Node {
         if self.publish.next_deadline(&self.replica).is_some_and(|due| due <= self.replica.now) {
             let duties = self.duties();
             if let Some(op) = self.publish.take_proposal(&self.replica, duties) {
+                if matches!(op, Op::Cluster(ClusterChange::Version(_))) {
+                    // Clients are served only after the version, so their first values are compressed too.
+                    self.first_features.record_founding(&self.replica);
+                    self.propose_first_features();
+                }
                 self.propose_internal(op);
             }
+        }
+    }
+
+    fn propose_first_features(&mut self) {
+        if let Some(op) = self.first_features.take_proposal(&self.replica, &self.peers) {
+            self.propose_internal(op);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use cairn_harness::TIMEOUT;
 use cairn_harness::client::{Client, prefix_range, prefix_watcher, revision};
+use cairn_harness::random_text;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
@@ -85,7 +86,7 @@ pub(super) fn growth(site: &mut Site<'_>) {
 
 pub(super) fn full_quota(site: &mut Site<'_>) {
     let (client, _) = site.client(1);
-    let value = "v".repeat(1_000_000);
+    let value = random_text(1_000_000);
     let refused =
         (0..500).find(|number| wait(client.put(&format!("/files/{number}"), &value)).ok().is_none());
     assert!(refused.is_some(), "the quota stops the writes");
@@ -104,5 +105,5 @@ pub(super) fn full_quota(site: &mut Site<'_>) {
 }
 
 async fn put(client: Client, key: String, bytes: usize) {
-    client.put(&key, &"v".repeat(bytes)).await.or_fail("put").expect("the key is stored");
+    client.put(&key, &random_text(bytes)).await.or_fail("put").expect("the key is stored");
 }

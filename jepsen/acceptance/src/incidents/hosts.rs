@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cairn_client::proto::etcdserverpb::RangeRequest;
 use cairn_harness::programs;
+use cairn_harness::random_text;
 use cairn_jepsen::testbed::{Fault, Loss};
 
 use super::site::{Site, many, repeat};
@@ -44,7 +45,7 @@ pub(super) fn full_disk(site: &mut Site<'_>, index: usize) {
     let mut other = std::fs::File::create(volume.join("other")).expect("the volume has space");
     let (client, _) = site.client(0);
     let load =
-        repeat(&client, 100, |client, _| async move { client.put("/ballast", &"v".repeat(20_000)).await });
+        repeat(&client, 100, |client, _| async move { client.put("/ballast", &random_text(20_000)).await });
     // The member gives up its spare files first, and the other file takes that space too.
     site.poll("doctor", |diagnosis| {
         std::io::copy(&mut std::io::repeat(0), &mut other).expect_err("the volume fills");
@@ -102,7 +103,7 @@ pub(super) fn lost_quorum(site: &mut Site<'_>) {
 pub(super) fn lost_volume(site: &mut Site<'_>) {
     let (client, _) = site.client(1);
     many(&client, 200, |client, at| async move {
-        client.put(&format!("/ballast/{at}"), &"v".repeat(100_000)).await
+        client.put(&format!("/ballast/{at}"), &random_text(100_000)).await
     });
     site.inject(&Fault::Kill(0));
     site.inject(&Fault::Kill(1));

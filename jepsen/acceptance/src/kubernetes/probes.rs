@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_harness::TIMEOUT;
 use cairn_harness::client::{Client, Outcome, prefix_range, prefix_watcher, put_op, revision, text};
+use cairn_harness::random_text;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
@@ -71,7 +72,7 @@ impl Shared {
 pub(super) fn fill(urls: &[String], megabytes: usize) {
     Runtime::new().expect("a runtime").block_on(async {
         let mut patient = Members::new(urls, TIMEOUT);
-        let value = &"x".repeat(500_000);
+        let value = &random_text(500_000);
         for number in 0..2 * megabytes {
             patient.call(|client| async move { client.put(&format!("fill/{number}"), value).await }).await;
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_e2e::ctl::{Tool, ctl};
 use cairn_e2e::servers::Side;
-use cairn_harness::{Cluster, Process, grpc, usage};
+use cairn_harness::{Cluster, Process, grpc, random_text, usage};
 use rustix::process::Signal;
 use tokio::task::JoinSet;
 
@@ -88,7 +88,7 @@ async fn write(url: &str, events: usize, value_bytes: usize) {
     for channel in vec![channel; WRITERS] {
         writers.spawn(async move {
             for _ in 0..events / WRITERS {
-                grpc::put(&channel, "key", &"v".repeat(value_bytes)).await.unwrap();
+                grpc::put(&channel, "key", &random_text(value_bytes)).await.unwrap();
             }
         });
     }

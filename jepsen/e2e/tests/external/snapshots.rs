@@ -70,3 +70,23 @@ fn etcdctl_saves_a_snapshot_from_an_endpoint_with_or_without_a_scheme() {
         fs::remove_file(&file).unwrap();
     }
 }
+
+#[test]
+fn etcd_restores_a_snapshot_of_compressed_values_with_the_same_hash() {
+    let cluster = Side::Cairn.start(1, &[]);
+    let (url, file) = (cluster.client_url(0), cluster.directory().join("snapshot.db"));
+    (1..5).for_each(|round| {
+        ctl_with_input(&url, &format!("put k{}", round % 2), &"value".repeat(round * 1000))
+    });
+    Tool::Etcdctl.run(&url, &format!("snapshot save {}", file.display()));
+    let mut etcd = Member::new(&Side::Etcd.binary(), cluster.directory(), "etcd", Ports::free());
+    output(&mut restore_command(Tool::Etcdctl.binary(), &file, &etcd));
+    etcd.start().unwrap();
+    let [ours, theirs] = [url, etcd.client_url()].map(|url| {
+        (
+            Tool::Etcdctl.run(&url, "endpoint hashkv").replace(&url, ""),
+            Tool::Etcdctl.run(&url, "get k --prefix"),
+        )
+    });
+    assert!(ours == theirs, "{} and {}", ours.0, theirs.0);
+}

@@ -7,13 +7,13 @@ use std::path::Path;
 use cairn_e2e::ctl::{Tool, ctl, enable_auth, run, try_ctl};
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::wait_until;
-use cairn_harness::{Member, block_on, http, programs};
+use cairn_harness::{Member, block_on, http, programs, random_text};
 
 const FLAGS: &[&str] = &["--bcrypt-cost=4", "--heartbeat-interval=50", "--election-timeout=500"];
 
 /// Returns a value that gets a block of its own.
 fn large(word: &str) -> String {
-    word.repeat(10_000 / word.len())
+    format!("{word}{}", random_text(10_000))
 }
 
 /// Flips a bit in every occurrence of `text` in a member's database, and returns the file's new contents.
@@ -79,7 +79,7 @@ fn a_member_without_its_membership_waits_for_a_peer_and_keeps_the_damaged_file()
 #[test]
 fn a_state_with_the_largest_value_reaches_a_member() {
     let mut cluster = Side::Cairn.start(3, &[]);
-    let value = "v".repeat(1_500_000);
+    let value = random_text(1_500_000);
     for key in ["a", "b"] {
         block_on(async { cluster.client(0).put(key, &value).await }).or_fail("put").unwrap();
     }

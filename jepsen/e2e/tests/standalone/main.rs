@@ -7,6 +7,7 @@ mod backup;
 mod browsers;
 mod chains;
 mod cluster;
+mod compression;
 mod corruption;
 mod damage;
 mod deployers;

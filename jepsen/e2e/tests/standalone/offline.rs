@@ -5,7 +5,7 @@ use std::path::Path;
 use cairn_e2e::ctl::{Tool, cairnctl_as, enable_auth, output, run, run_with_input, try_ctl};
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::wait_until;
-use cairn_harness::{Member, Ports, http, programs};
+use cairn_harness::{Member, Ports, http, programs, random_text};
 
 /// Flags with which a dry run needs no particular port.
 const NO_PORTS: [&str; 3] = [
@@ -33,7 +33,7 @@ fn a_stopped_member_is_verified_defragmented_and_backed_up() {
     let mut cluster = Side::Cairn.start_on(&[ports], &[]);
     let endpoint = format!("--endpoints={}", ports.client_url());
     let ctl = |args: &[&str]| run_tool(&Tool::Cairnctl.binary(), &[&[endpoint.as_str()], args].concat());
-    let value = "x".repeat(10_000);
+    let value = random_text(10_000);
     for number in 0..50 {
         ctl(&["put", &format!("k{number}"), &value]);
     }
@@ -157,7 +157,7 @@ fn a_start_defragments_above_the_threshold() {
     let url = cluster.client_url(0);
     let ctl = |args: &[&str]| run_tool(&Tool::Cairnctl.binary(), &[&["--endpoints", &url], args].concat());
     for _ in 0..30 {
-        ctl(&["put", "key", &"x".repeat(100_000)]);
+        ctl(&["put", "key", &random_text(100_000)]);
     }
     await_flush(&url, &ctl(&["endpoint", "status", "-w", "json"]));
     ctl(&["put", "key", "last"]);
@@ -180,7 +180,7 @@ fn verify_reports_a_damaged_log() {
     for number in 0..20 {
         run_tool(
             &Tool::Cairnctl.binary(),
-            &["--endpoints", &url, "put", &format!("k{number}"), &"y".repeat(20_000)],
+            &["--endpoints", &url, "put", &format!("k{number}"), &random_text(20_000)],
         );
     }
     cluster.members[0].kill();
@@ -191,7 +191,7 @@ fn verify_reports_a_damaged_log() {
     segments.sort();
     let mut bytes = std::fs::read(&segments[0]).unwrap();
     // Damage a value that is followed by later batches.
-    let at = bytes.windows(64).position(|part| part == [b'y'; 64]).unwrap() + 1000;
+    let at = bytes.windows(64).position(|part| *part == random_text(20_000).as_bytes()[..64]).unwrap() + 1000;
     bytes[at] ^= 1;
     std::fs::write(&segments[0], &bytes).unwrap();
     let verify = || run(Tool::Cairnctl.command("verify --data-dir").arg(&data)).text();
@@ -368,7 +368,9 @@ fn a_start_keeps_the_old_entries_of_a_damaged_log() {
     let mut cluster = Side::Cairn.start(1, &[]);
     let (url, directory) = (cluster.client_url(0), cluster.directory().to_owned());
     // The value gets a leaf of its own, which an ordinary start does not read.
-    for line in [&format!("put a {}", "old-value".repeat(8_000)), "put gap in-the-gap", "del gap"] {
+    for line in
+        [&format!("put a {}", "old-value".to_owned() + &random_text(72_000)), "put gap in-the-gap", "del gap"]
+    {
         try_ctl(&url, line).unwrap();
     }
     let member = &mut cluster.members[0];

@@ -9,6 +9,7 @@ use cairn_e2e::servers::Side;
 use cairn_e2e::wait::eventually;
 use cairn_harness::TIMEOUT;
 use cairn_harness::client::{Client, prefix_range, prefix_watcher};
+use cairn_harness::random_text;
 use serde_json::{Value, json};
 
 use crate::json::send_json;
@@ -94,7 +95,7 @@ async fn live_keys_that_fill_the_quota_name_their_writer_and_no_compaction() {
     ctl(&url, "user add ann:a");
     let [writer, reader] = [(); 2].map(|()| Client::new(&url, TIMEOUT));
     let mut number = 0;
-    while writer.put(&format!("/files/{number}"), &"v".repeat(100_000)).await.ok().is_some() {
+    while writer.put(&format!("/files/{number}"), &random_text(100_000)).await.ok().is_some() {
         number += 1;
     }
     let name = top(&url, "clients")["rows"][0]["name"].clone();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_e2e::ctl::{ctl, ctl_with_input};
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::{eventually, wait_until};
-use cairn_harness::{Cluster, Ports, free_port, http, loopback_url};
+use cairn_harness::{Cluster, Ports, free_port, http, loopback_url, random_text};
 
 use crate::http2::{Connection, field};
 
@@ -19,7 +19,7 @@ const WAITING: &str = "cairn_responses_waiting";
 fn loaded() -> (Cluster, u16) {
     let ports = Ports::free();
     let cluster = Side::Cairn.start_on(&[ports], &["--response-buffer-bytes=4194304"]);
-    let puts: Vec<_> = (0..KEYS).map(|key| format!("put a{key:03} {}\n", "v".repeat(60_000))).collect();
+    let puts: Vec<_> = (0..KEYS).map(|key| format!("put a{key:03} {}\n", random_text(60_000))).collect();
     for puts in puts.chunks(20) {
         ctl_with_input(&ports.client_url(), "txn", &format!("\n{}\n\n", puts.concat()));
     }
@@ -109,7 +109,7 @@ fn stalled_readers_give_up_a_replaced_file_that_exceeds_their_budget() {
         (ports.client_url(), ["--quota-backend-bytes=16000000", "--response-buffer-bytes=4194304"]);
     let cluster = Side::Cairn.start_on(&[ports], &flags);
     for key in 0..10 {
-        ctl_with_input(&url, &format!("put a{key}"), &"v".repeat(1_000_000));
+        ctl_with_input(&url, &format!("put a{key}"), &random_text(1_000_000));
     }
     let files = format!("/proc/{}/fd", cluster.members[0].pid().unwrap());
     let has_replaced_file = || {

@@ -7,7 +7,7 @@ use cairn_client::proto::prefixpb::prefixes_client::PrefixesClient;
 use cairn_e2e::ctl::{Tool, ctl, enable_auth, output, restore_command, run, try_ctl};
 use cairn_e2e::wait::{eventually, wait_until};
 use cairn_harness::programs::Finished;
-use cairn_harness::{Archive, http};
+use cairn_harness::{Archive, http, random_text};
 use serde_json::{Value, json};
 
 use crate::archive::start;
@@ -90,7 +90,7 @@ fn a_revert_completes_in_the_store_that_its_tenant_has_filled() {
     let url = cluster.client_url(0);
     ctl(&url, "put t/a old");
     ctl(&url, "put t/a new");
-    let value = "v".repeat(100_000);
+    let value = random_text(100_000);
     assert!((0..20).any(|number| try_ctl(&url, &format!("put t/big{number} {value}")).is_err()));
     wait_until("the alarm is raised", || ctl(&url, "alarm list").contains("NOSPACE"));
     archive.wait_for(3).unwrap();

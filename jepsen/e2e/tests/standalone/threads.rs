@@ -4,6 +4,7 @@ use std::fs;
 
 use cairn_e2e::servers::Side;
 use cairn_harness::block_on;
+use cairn_harness::random_text;
 
 const PUTS: usize = 50;
 const VALUE_BYTES: usize = 10_000;
@@ -12,7 +13,7 @@ const VALUE_BYTES: usize = 10_000;
 fn the_log_thread_writes_even_a_lone_put_to_a_fast_disk() {
     let cluster = Side::Cairn.start(1, &["--unsafe-no-fsync"]);
     block_on(async {
-        let (client, value) = (cluster.client(0), "v".repeat(VALUE_BYTES));
+        let (client, value) = (cluster.client(0), random_text(VALUE_BYTES));
         for _ in 0..PUTS {
             client.put("key", &value).await.ok().unwrap();
         }

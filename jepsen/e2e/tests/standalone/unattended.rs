@@ -5,14 +5,14 @@ use std::fs;
 use cairn_e2e::ctl::{ctl, try_ctl};
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::wait_until;
-use cairn_harness::{TIMEOUT, block_on, http};
+use cairn_harness::{TIMEOUT, block_on, http, random_text};
 
 const QUOTA: f64 = 4e6;
 
 #[test]
 fn auto_defrag_shrinks_every_member_and_clears_nospace_after_a_compaction() {
     let cluster = Side::Cairn.start(3, &["--auto-defrag", &format!("--quota-backend-bytes={QUOTA}")]);
-    let (url, value) = (cluster.client_url(0), "v".repeat(100_000));
+    let (url, value) = (cluster.client_url(0), random_text(100_000));
     let mut revision = 1;
     while let Some(put) = block_on(async { cluster.client(0).put("key", &value).await }).ok() {
         revision = cairn_harness::client::revision(&put.header);

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use cairn_harness::client::{Outcome, retry, revision};
-use cairn_harness::{Cluster, Deadline, Error, Result, TIMEOUT, programs};
+use cairn_harness::{Cluster, Deadline, Error, Result, TIMEOUT, programs, random_text};
 
 use super::outcome::last_words;
 use crate::damage::data::{self, Data};
@@ -25,7 +25,7 @@ pub(super) async fn run(cluster: &mut Cluster, is_cairn: bool, seed: u64) -> Res
     cluster.start_all_async().await?;
     let (mut data, _) = Data::write_older(cluster, seed).await?;
     let (client, member) = (cluster.client(VICTIM), &mut cluster.members[VICTIM]);
-    let (value, deadline, mut acknowledged) = ("x".repeat(VALUE_BYTES), Deadline::after(TIMEOUT), 0);
+    let (value, deadline, mut acknowledged) = (random_text(VALUE_BYTES), Deadline::after(TIMEOUT), 0);
     let refusal = loop {
         match client.put(KEY, &value).await {
             Outcome::Ok(response) => acknowledged = revision(&response.header),

@@ -10,7 +10,7 @@ use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_e2e::certificates::{Ca, Spec};
 use cairn_harness::client::{Client, member_id, prefix_range, put_op, retry};
-use cairn_harness::{Binary, Deadline, Error, Member, Result, TIMEOUT, http, initial_cluster};
+use cairn_harness::{Binary, Deadline, Error, Member, Result, TIMEOUT, http, initial_cluster, random_text};
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -132,7 +132,7 @@ impl<'a> Site<'a> {
 
     /// Writes the application's keys.
     pub(super) async fn populate(&self, value_bytes: usize) -> Result<()> {
-        let value = "v".repeat(value_bytes);
+        let value = random_text(value_bytes);
         let puts: Vec<_> = (0..KEYS).map(|number| put_op(&format!("key/{number}"), &value)).collect();
         for batch in puts.chunks(100) {
             let request = pb::TxnRequest { success: batch.to_vec(), ..Default::default() };
@@ -167,7 +167,7 @@ impl<'a> Site<'a> {
         let peer = self.peer().with_timeout(REQUEST_TIMEOUT * megabytes.max(1));
         let mut writes = JoinSet::new();
         for _ in 0..count {
-            let (client, value) = (peer.clone(), "b".repeat(bytes));
+            let (client, value) = (peer.clone(), random_text(bytes));
             writes.spawn(
                 async move { retry("write ballast", || client.put("ballast", &value)).await.map(drop) },
             );

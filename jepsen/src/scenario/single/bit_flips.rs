@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cairn_core::rng::Rng;
 use cairn_harness::figures::Figures;
-use cairn_harness::{Cluster, Deadline, Error, Member, Result, TIMEOUT, http};
+use cairn_harness::{Cluster, Deadline, Error, Member, Result, TIMEOUT, http, random_text};
 
 use super::Row;
 use crate::control;
@@ -26,7 +26,7 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Writes the cold values, and restarts the member so that the first flip finds them in its database.
 pub(super) async fn prepare(cluster: &mut Cluster) -> Result<()> {
     for number in 0..COLD_VALUES {
-        let value = "c".repeat(COLD_VALUE_BYTES);
+        let value = random_text(COLD_VALUE_BYTES);
         cluster.client(0).put(&format!("cold/{number}"), &value).await.or_fail("write a cold value")?;
     }
     control::terminate(&mut cluster.members[0]).await?;

@@ -8,7 +8,7 @@ use std::fs;
 use std::time::Duration;
 
 use cairn_harness::figures::{Figures, ms};
-use cairn_harness::{Cluster, Error, Member, Result, TIMEOUT};
+use cairn_harness::{Cluster, Error, Member, Result, TIMEOUT, random_text};
 
 use super::Row;
 use crate::control;
@@ -52,7 +52,7 @@ fn corrupt_log(member: &Member) -> Result<()> {
     let segments = control::wal_segments(member)?;
     let segment = segments.last().ok_or_else(|| Error::new("the log has no segments"))?;
     let mut bytes = fs::read(segment)?;
-    let padding = [b'.'; VALUE_BYTES];
+    let padding = random_text(VALUE_BYTES).into_bytes();
     // Skip the last values: the SIGKILL may have interrupted their append, which then needs no repair.
     let offset = (0..bytes.len()).rev().filter(|at| bytes[*at..].starts_with(&padding)).nth(20);
     let offset = offset.ok_or_else(|| Error::new("the log contains no values"))?;

@@ -71,7 +71,8 @@ impl Data {
             writers.spawn(async move {
                 for batch in (writer..batches).step_by(WRITERS as usize) {
                     let put = |position| {
-                        let value = rng.next_u64().to_le_bytes().repeat(125 + rng.below(500) as usize).into();
+                        let value =
+                            (0..125 + rng.below(500)).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
                         let (key, lease) =
                             (age.key(batch, position).into(), if position == 0 { lease.id } else { 0 });
                         let put = pb::PutRequest { key, value, lease, ..Default::default() };

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cairn_harness::Result;
 use cairn_harness::client::Client;
 use cairn_harness::figures::percentile;
+use cairn_harness::random_text;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -35,7 +36,7 @@ pub(super) async fn p99(urls: &[String], duration: Duration) -> Result<Duration>
 }
 
 async fn run(client: Client, key: String, mut due: Instant, end: Instant) -> Result<Vec<Duration>> {
-    let (value, mut latencies) = ("x".repeat(VALUE_BYTES), Vec::new());
+    let (value, mut latencies) = (random_text(VALUE_BYTES), Vec::new());
     let (mut lease, mut step) = (0, 0);
     client.read(&key).await.or_fail("connect")?;
     // The last cycle is completed, so that no lease remains.

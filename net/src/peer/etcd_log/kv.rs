@@ -20,6 +20,7 @@ pub(super) fn put(wire: &Message<'_>) -> PutRequest {
         prev_kv: wire.flag(4),
         ignore_value: wire.flag(5),
         ignore_lease: wire.flag(6),
+        ..PutRequest::default()
     }
 }
 

@@ -110,6 +110,7 @@ pub(super) fn put() -> impl Strategy<Value = PutRequest> {
             prev_kv,
             ignore_value,
             ignore_lease,
+            ..PutRequest::default()
         },
     )
 }

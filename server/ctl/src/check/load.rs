@@ -7,6 +7,7 @@ use std::time::Duration;
 use cairn_client::Pool;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
+use cairn_core::rng::Rng;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tonic::codegen::Bytes;
@@ -72,7 +73,9 @@ impl Load<'_> {
         let (keys, waiting) = mpsc::channel(self.clients);
         let waiting = std::sync::Arc::new(Mutex::new(waiting));
         let (done, mut finished) = mpsc::channel(self.clients);
-        let value = Bytes::from(vec![0; self.value_bytes]);
+        // Zeros would be compressed, and the check would try the disks with an eighth of its load.
+        let mut rng = Rng::new(0);
+        let value = Bytes::from_iter((0..self.value_bytes).map(|_| rng.next_u64() as u8));
         for pool in pools {
             tokio::spawn(work(pool, waiting.clone(), value.clone(), done.clone()));
         }

@@ -49,6 +49,9 @@ impl Finish {
                 .call(migration.finish_conversion(FinishConversionRequest {}))
                 .await
                 .map_err(explain_etcd)?;
+            if let Err(error) = crate::compression::enable(client).await {
+                eprintln!("Warning: values stay plain until cairnctl compression enable succeeds: {error}");
+            }
             if !reports.iter().flatten().any(|report| report["state"]["passed"].as_u64() > Some(0)) {
                 eprintln!(
                     "Warning: no member reports that it has compared its whole state with etcd's since its last start."

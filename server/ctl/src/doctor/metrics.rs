@@ -203,6 +203,9 @@ pub(super) fn complete(known: Option<Report>, scrapes: &[Scrape], now: u64) -> O
         keys: sample.keys,
         db_size: last.count("etcd_mvcc_db_total_size_in_bytes"),
         db_size_in_use: sample.db_size_in_use,
+        db_size_plain: last.count("cairn_backend_plain_size_bytes"),
+        // The metrics do not show a conversion, in which the advice to enable it would be wrong.
+        compression: (last.count("cairn_compression_enabled") > 0).then_some(true),
         quota: last.count("etcd_server_quota_backend_bytes") as i64,
         leases: sample.leases,
         lease_ttl: (ttls.seconds as u64).checked_div(ttls.count).unwrap_or(0),

@@ -2,6 +2,7 @@
 
 mod alarms;
 mod clients;
+mod compression;
 mod members;
 mod modes;
 mod peers;
@@ -12,6 +13,7 @@ mod space;
 mod speed;
 mod upkeep;
 
+pub use self::compression::may_exceed_quota_of_etcd;
 pub(crate) use self::members::{may_serve_elsewhere, spare_voters};
 pub(crate) use self::modes::has_begun_empty;
 pub use self::refusals::count_failures;
@@ -23,6 +25,7 @@ pub(crate) fn run(cluster: &Cluster) -> Vec<Finding> {
     let checks = [
         alarms::check,
         clients::check,
+        compression::check,
         members::check,
         modes::check,
         peers::check,

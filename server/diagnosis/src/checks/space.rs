@@ -234,7 +234,10 @@ fn revisions(report: &Report) -> i64 {
 }
 
 fn history_bytes(report: &Report) -> u64 {
-    let observed = report.recent.as_ref().map_or(0, |recent| recent.history_bytes);
+    // The puts are counted with their plain values.
+    let stored_share = (report.db_size_in_use as f64 / report.db_size_plain.max(1) as f64).min(1.0);
+    let observed =
+        report.recent.as_ref().map_or(0, |recent| (recent.history_bytes as f64 * stored_share) as u64);
     let replaced = if revisions(report) >= REVISIONS_MIN { replaced_bytes(report) } else { 0 };
     observed.max(replaced).min(report.db_size_in_use)
 }

@@ -142,7 +142,7 @@ impl Run {
         let key = application.writes.replace(application.writes.get() + 1).to_string();
         // Large values use up the space that a member has set aside, and fill the queue of a hung disk.
         let is_large = !self.plan.has(Setting::SmallQuota) && self.dice.one_in(8);
-        let value = vec![b'.'; if is_large { 16 << 10 } else { 1 }].into();
+        let value = cairn_harness::random_text(if is_large { 16 << 10 } else { 1 }).into();
         let put = Request::Put(PutRequest { key: key.clone().into(), value, ..PutRequest::default() });
         if self.expect_success(application, client, Operation::Unary(put)).await.is_none() {
             return;

@@ -317,6 +317,7 @@ impl Run {
                 let _ = self.act(Action::Restart, host).await;
             }
         }
+        self.enable_compression(self.any_member()).await;
         let situation = self.situation();
         assert!(situation.is_calm(), "the final checks need a whole cluster, and not {situation:?}");
         self.audit().await;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::api::{PutRequest, RangeRequest, Request, RequestOp, ResponseBody, TxnRequest};
 use cairn_machine::world::now;
 use cairn_sim::history::convert::text;
+use cairn_sim::random::noise;
 use serde_json::Value;
 
 use super::Run;
@@ -46,7 +47,7 @@ impl Ledger {
     fn draft(&mut self, prefix: &str, padding: u64) -> (String, String) {
         let number = self.sent.len();
         let (key, value) =
-            (format!("{prefix}{number:05}"), format!("{number}{}", ".".repeat(padding as usize)));
+            (format!("{prefix}{number:05}"), format!("{number}{}", noise(number as u64, padding as usize)));
         self.sent.insert(key.clone(), value.clone());
         (key, value)
     }

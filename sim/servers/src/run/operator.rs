@@ -46,7 +46,10 @@ impl Run {
             }
             Action::Remove => self.remove_member(host).await?,
             Action::Reconcile => self.reconcile().await?,
-            Action::Defragment => self.defragment(host).await?,
+            Action::Defragment => {
+                self.enable_compression(host).await;
+                self.defragment(host).await?;
+            }
             Action::SaveSnapshot => self.save_snapshot(host).await?,
             Action::Flood => self.flood(host, 1 + self.dice.below(16)).await,
             Action::StartTwice => self.start_twice(host).await,
@@ -62,6 +65,13 @@ impl Run {
             }
         }
         Ok(())
+    }
+
+    /// Lets a cluster that began with another program mix plain and compressed rows. Its older members prevent that.
+    pub(super) async fn enable_compression(&self, host: usize) {
+        if self.plan.origin != Release::Current && !self.is_in_transition.get() {
+            let _ = self.control(&[host], "compression enable").await;
+        }
     }
 
     /// The second server is killed after a few disk operations, in case the first one has just ended.

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use cairn_core::rng::Rng;
+use cairn_harness::random_text;
 use cairn_machine::world::{self, sleep};
 use cairn_machine::{Conditions, Exit, Finished, Machine, Process, Program, Trigger, Volume};
 use cairn_servers::Programs;
@@ -176,7 +177,7 @@ fn a_founder_fetches_a_state_unless_it_was_wiped() {
             second.put().await;
             let outgrow_first_segment = async || {
                 while files().iter().any(|path| path.contains("/0000000000000001-")) {
-                    founder.control(&format!("put bulk {}", "x".repeat(100_000))).await.unwrap();
+                    founder.control(&format!("put bulk {}", random_text(100_000))).await.unwrap();
                 }
             };
             outgrow_first_segment().await;
@@ -189,7 +190,7 @@ fn a_founder_fetches_a_state_unless_it_was_wiped() {
                 outgrow_first_segment().await;
                 // This batch fills its block. Without padding, an end record and an identity, the log looks like that of 0.2.0.
                 sleep(2 * SECOND).await;
-                founder.control(&format!("put filler {}", "x".repeat(3650))).await.unwrap();
+                founder.control(&format!("put filler {}", random_text(3650))).await.unwrap();
                 remove("/data/member/wal/log.end");
                 files().iter().filter(|path| path.contains(".identity")).for_each(|path| remove(path));
             }

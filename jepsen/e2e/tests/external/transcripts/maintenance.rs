@@ -2,6 +2,7 @@
 
 use cairn_e2e::script::{Step, Until, all, ctl, script};
 use cairn_e2e::transcript::compare;
+use cairn_harness::random_text;
 
 /// Returns a command against an endpoint that nothing listens on. The client library's log lines are ignored.
 fn unreachable(command: &str) -> Step {
@@ -92,7 +93,7 @@ fn move_leader() {
 
 #[test]
 fn alarm_no_space() {
-    let value = || "v".repeat(500_000);
+    let value = || random_text(500_000);
     let steps = vec![
         ctl("alarm list"),
         ctl("alarm disarm"),

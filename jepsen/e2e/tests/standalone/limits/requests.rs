@@ -51,10 +51,8 @@ fn expect_json(port: &Port, path: &str, body: &str, status: u16, text: &str) {
     );
 }
 
-fn put(port: &Port, bytes: usize) -> Result<(), tonic::Status> {
-    block_on(async {
-        grpc::put(&grpc::connect(&port.url()).await.unwrap(), "k", &"v".repeat(bytes)).await.map(drop)
-    })
+fn put(port: &Port, value: &str) -> Result<(), tonic::Status> {
+    block_on(async { grpc::put(&grpc::connect(&port.url()).await.unwrap(), "k", value).await.map(drop) })
 }
 
 fn http1_status(port: &Port, path: &str, headers: &str) -> u16 {
@@ -70,8 +68,11 @@ pub(super) fn size(_: &Site, port: &Port) {
     let status = huge.begin("POST", PUT, &[]).data(1, 0, &[0, 0x7f, 0, 0, 0]).status();
     assert_eq!(status, if port.has_grpc { Code::ResourceExhausted } else { Code::Unimplemented });
     if port.has_grpc {
-        assert_eq!(put(port, 1_600_000).unwrap_err().message(), "etcdserver: request is too large");
-        assert_eq!(put(port, 3_000_000).unwrap_err().code(), Code::ResourceExhausted);
+        assert_eq!(
+            put(port, &"v".repeat(1_600_000)).unwrap_err().message(),
+            "etcdserver: request is too large"
+        );
+        assert_eq!(put(port, &"v".repeat(3_000_000)).unwrap_err().code(), Code::ResourceExhausted);
     }
     if port.has_json {
         let body = format!(r#"{{"key":"aw==","value":"{}"}}"#, "A".repeat(2_200_000));
@@ -143,9 +144,10 @@ pub(super) fn aliases(_: &Site, port: &Port) {
 }
 
 pub(super) fn quota(site: &Site, port: &Port) {
+    let value = cairn_harness::random_text(1_000_000);
     for member in site.members() {
-        assert!((0..100).any(|_| put(member, 1_000_000).is_err()));
-        wait_until("the alarm is active", || put(member, 1).is_err());
+        assert!((0..100).any(|_| put(member, &value).is_err()));
+        wait_until("the alarm is active", || put(member, "v").is_err());
     }
     expect_grpc(port, PUT, &field(1, b"k"), Code::ResourceExhausted);
     expect_json(port, "/v3/kv/put", r#"{"key":"aw=="}"#, 429, "database space exceeded");

@@ -157,6 +157,8 @@ impl Server {
             ),
             ("migrationpb.Migration/Status", Vec::new(), Need::Root),
             ("migrationpb.Migration/FinishConversion", Vec::new(), Need::Root),
+            ("compressionpb.Compression/Status", Vec::new(), Need::AnyUser),
+            ("compressionpb.Compression/Enable", Vec::new(), Need::Root),
             ("prefixpb.Prefixes/List", Vec::new(), Need::AnyUser),
             ("prefixpb.Prefixes/Limit", prefix.clone(), Need::Root),
             ("prefixpb.Prefixes/Unlimit", prefix.clone(), Need::Root),

@@ -162,9 +162,11 @@ fn command_seeds() -> Vec<Vec<u8>> {
         Op::Member(MemberChange::Update(MemberId(1), vec!["http://a:2380".to_owned()])),
         Op::Auth(AuthOp::RoleAdd { name: "role".to_owned() }),
     ];
-    let encode =
-        |op| Command { id: CommandId::default(), caller: Caller::user("user", 1), op }.encode().to_vec();
-    ops.map(encode).into()
+    let command = |op| Command { id: CommandId::default(), caller: Caller::user("user", 1), op };
+    let long =
+        Op::Put(PutRequest { key: "key".into(), value: "value".repeat(30).into(), ..PutRequest::default() });
+    let compressed = command(long).encode_compressed().unwrap().into();
+    ops.map(|op| command(op).encode()).into_iter().chain([compressed]).collect()
 }
 
 fn decode(input: &[u8]) -> bool {

@@ -5,6 +5,7 @@
 //! must not panic, hang or allocate without bound. Regression tests are beside the format that they use.
 
 mod bbolt;
+mod compression;
 mod connection;
 mod database;
 mod etcd_wal;
@@ -32,7 +33,7 @@ pub(crate) fn target(name: &str) -> &'static [Format] {
         "jwt" => &[jwt::TOKEN, jwt::SIGNED, jwt::KEY_FILE],
         "bbolt" => &[bbolt::PAGES, bbolt::ROWS],
         "etcd-wal" => &[etcd_wal::SEGMENTS, etcd_wal::ENTRY, etcd_wal::SNAPSHOT],
-        "storage" => &[log::SEGMENTS, log::COMMAND, database::BLOCKS, rows::ROWS],
+        "storage" => &[log::SEGMENTS, log::COMMAND, database::BLOCKS, rows::ROWS, compression::VALUE],
         _ => panic!("unknown fuzz target {name:?}"),
     }
 }

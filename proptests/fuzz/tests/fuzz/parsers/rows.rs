@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_core::api::RangeRequest;
+use cairn_core::api::{PutRequest, RangeRequest};
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::backend::{Backend as _, Batch, Table};
 use cairn_core::cluster::Cluster;
 use cairn_core::error::Fatal;
+use cairn_core::feature::Feature;
 use cairn_core::mvcc::Store;
 use cairn_core::node::{Config, Node, Recovered, bootstrap_batch};
 use cairn_core::time::Time;
@@ -35,7 +36,23 @@ fn seeds() -> Vec<Vec<u8>> {
     let backends = [bbolt::import(&bbolt::valid_rows()).unwrap(), Arc::new(MemBackend::new())];
     backends[1].commit(&Batch { changes }).unwrap();
     backends[1].commit(&bootstrap_batch(&cluster).0).unwrap();
-    backends.map(|backend| join(&parts(backend))).into()
+    backends.into_iter().chain([compact_rows(&cluster)]).map(|backend| join(&parts(backend))).collect()
+}
+
+/// Returns a database with compressed values and a trail.
+fn compact_rows(cluster: &Cluster) -> Arc<MemBackend> {
+    let backend = Arc::new(MemBackend::new());
+    backend.commit(&bootstrap_batch(cluster).0).unwrap();
+    let feature = (Table::Features, Feature::Compression.name().into(), Some(Bytes::new()));
+    backend.commit(&Batch { changes: vec![feature] }).unwrap();
+    let mut store = Store::open(backend.clone()).unwrap();
+    let put = PutRequest { key: "k".into(), value: "value".repeat(30).into(), ..PutRequest::default() };
+    let rewrite = PutRequest { key: "k".into(), ignore_value: true, ..PutRequest::default() };
+    for request in [&put, &rewrite, &rewrite] {
+        store.put(request, &|_| true).unwrap().result.unwrap();
+    }
+    backend.commit(&store.take_flush().unwrap().into_batch()).unwrap();
+    backend
 }
 
 /// Reads all keys at a revision. Revision 0 means the current revision.

@@ -388,6 +388,22 @@ fn a_start_keeps_the_old_entries_of_a_damaged_log() {
 }
 
 #[test]
+fn a_salvage_without_a_database_and_entries_says_that_nothing_is_readable() {
+    let mut cluster = Side::Cairn.start(1, &[]);
+    cluster.kill_all();
+    let member = cluster.data_dir(0).join("member");
+    std::fs::remove_file(member.join("snap/db")).unwrap();
+    for segment in std::fs::read_dir(member.join("wal")).unwrap().map(|file| file.unwrap().path()) {
+        std::fs::File::options().write(true).open(segment).unwrap().set_len(0).unwrap();
+    }
+    let mut salvage = Tool::Cairnctl.command("salvage --data-dir salvaged --from-data-dir");
+    let refused =
+        run(salvage.arg(cluster.data_dir(0)).current_dir(cluster.directory())).into_result().unwrap_err();
+    assert!(refused.contains("nothing is readable") && refused.contains("snap/db"), "{refused}");
+    assert!(!cluster.directory().join("salvaged/member").exists());
+}
+
+#[test]
 fn a_recovery_reads_separate_wal_directories() {
     let mut cluster = Side::Cairn.start(3, &["--heartbeat-interval=50", "--election-timeout=500"]);
     wait_until("the put succeeds", || try_ctl(&cluster.client_url(0), "put key value").is_ok());

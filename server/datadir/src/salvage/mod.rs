@@ -81,7 +81,7 @@ pub fn salvage(
     let failed = |error: std::io::Error| format!("{}: {error}", path.display());
     let remains = match BackendFile::read_only(&path) {
         Ok(file) => Remains::open(file),
-        Err(error) if error.kind() == ErrorKind::NotFound && !log.is_empty() => {
+        Err(error) if error.kind() == ErrorKind::NotFound && source.wal().exists() => {
             Remains::open(MemDisk::new().create("db").map_err(failed)?).without_heads(&failed(error))
         }
         Err(error) => return Err(failed(error)),

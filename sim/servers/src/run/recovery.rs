@@ -124,6 +124,10 @@ impl Run {
         let is_unfit = match way {
             Recovery::Restore => false,
             Recovery::Recover => !survivors.members.iter().all(Remains::is_intact),
+            Recovery::Salvage if error.contains("nothing is readable") => {
+                first.source.damage.has_lost_database && first.source.damage.has_hit_segment
+                    || !first.has_voted()
+            }
             // A salvage needs no particular block, unless it must keep the users.
             Recovery::Salvage if !self.plan.has(Setting::Auth) && first.state.harm <= Harm::Repairable => {
                 !first.has_voted()

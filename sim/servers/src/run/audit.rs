@@ -154,13 +154,21 @@ impl Run {
     /// A member whose disk filled before the others has fallen behind, and cannot stand in for a failed voter. The
     /// operator then makes space on its volume, after which the cluster must serve.
     async fn demand_any_service(&self, situation: &Situation) {
+        let start = now();
         let Err(error) = retry(self.bound(), async || self.probe_any().await).await else { return };
         let voters = situation.voters();
-        let behind = Vec::from_iter(voters.iter().copied().filter(|host| self.has_outgrown_reserve(*host)));
+        let mut behind =
+            Vec::from_iter(voters.iter().copied().filter(|host| self.has_outgrown_reserve(*host)));
+        // Among equally full members, a snapshot shows which one is behind.
+        let needs_snapshot = |host: &usize| self.host(*host).refused_snapshot_at > start;
+        if behind == voters && behind.iter().any(needs_snapshot) {
+            behind.retain(needs_snapshot);
+        }
         let mut rest = situation.clone();
         rest.effects.extend(behind.iter().map(|host| (*host, Effect::Down)));
-        let has_failed_voter =
-            situation.is_partitioned() || !voters.iter().all(|host| situation.is_sound(*host));
+        // A member whose removal is in doubt may be the failed voter, and may also be gone.
+        let has_failed_voter = situation.is_partitioned()
+            || !situation.hosts(Standing::may_vote).into_iter().all(|host| situation.is_sound(host));
         // If all remaining voters have used up their reserves, none is behind the others, and reads must continue.
         let is_ahead = |host: &usize| rest.is_sound(*host);
         let needs_stand_in = has_failed_voter && rest.promise().is_none() && voters.iter().any(is_ahead);

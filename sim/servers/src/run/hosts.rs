@@ -68,6 +68,8 @@ pub(super) struct Host {
     pub(super) failed_at: u64,
     /// The size of the reserve when a fault last filled the disk.
     pub(super) reserve_bytes: u64,
+    /// When the member last had no room for a snapshot.
+    pub(super) refused_snapshot_at: u64,
     /// The error with which the server last exited, or its warning that it cannot return, unless it has served since then.
     pub(super) refusal: Option<String>,
     /// An earlier state of the volume, with `was_only_voter` of that time.
@@ -344,6 +346,8 @@ impl Run {
                 self.host(machine).refusal = Some(line.to_string());
             } else if line.contains("this member takes part in the cluster again") {
                 self.record_return(machine);
+            } else if line.contains("failed to save incoming") && line.contains("No space left") {
+                self.host(machine).refused_snapshot_at = now();
             } else if line.contains("panicked") {
                 self.journal.fail("crash", format_args!("m{machine}: {line}"));
             } else if line.contains("this member has stopped serving") {

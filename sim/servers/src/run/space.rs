@@ -11,7 +11,7 @@ use super::damage::DATABASE;
 use crate::judge::Excuse;
 use crate::plan::{Release, Setting};
 
-const RESERVE: &str = "/cairn/data/member/snap/db.reserve";
+pub(super) const RESERVE: &str = "/cairn/data/member/snap/db.reserve";
 
 impl Run {
     /// Lets another program take nearly all free space. That lasts longer than other faults.

@@ -1,16 +1,26 @@
 //! Scripted runs, which need the operator, the clients or the judge.
 
+use cairn_machine::FileOperation;
 use cairn_machine::world::sleep;
 use cairn_sim::fault::Fault;
+use cairn_sim::judge::Standing;
 
 use super::*;
+use crate::judge::Excuse;
 
 /// Starts three voters with exactly these settings, runs `script`, and ends like any run.
 fn simulate(settings: &[Setting], script: impl AsyncFnOnce(&Rc<Run>) + Send) {
+    simulate_if(settings, |_| true, script);
+}
+
+fn simulate_if(settings: &[Setting], accepts: fn(&Plan) -> bool, script: impl AsyncFnOnce(&Rc<Run>) + Send) {
     let programs = Programs::find(None).expect("the programs build");
     let fits = |seed: &u64| {
         let plan = Plan::draw(*seed, &programs);
-        plan.voters == 3 && plan.election_timeout == SECOND && plan.settings.iter().eq(settings)
+        plan.voters == 3
+            && plan.election_timeout == SECOND
+            && plan.settings.iter().eq(settings)
+            && accepts(&plan)
     };
     let seed = (1..).find(fits).expect("some seed has these settings");
     let report = run_script(seed, &programs, Verbosity::Events, async move |run| {
@@ -67,5 +77,58 @@ fn a_stop_early_in_a_start_is_no_needless_exit() {
         // A recovery forgets the state of the host right after the stop.
         let mut state = run.host(0);
         (state.is_stopping, state.is_enabled) = (false, true);
+    });
+}
+
+fn keeps_little(plan: &Plan) -> bool {
+    plan.flags.contains("count=5 ") && plan.flags.contains("entries=1 ")
+}
+
+/// Cuts a follower off until it needs a snapshot. Returns the leader, that follower and the other one.
+async fn leave_behind(run: &Rc<Run>) -> (usize, usize, usize) {
+    let leader = run.era().leader.get();
+    let (behind, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    run.cut(|from, to| from == behind || to == behind, u64::MAX);
+    run.apply_faults();
+    for _ in 0..30 {
+        run.demand("a write", 0, async || run.extend_ledger(other, 1).await).await;
+    }
+    run.flood(other, 16).await;
+    sleep(12 * SECOND).await;
+    (leader, behind, other)
+}
+
+#[test]
+fn a_full_member_that_needs_a_snapshot_cannot_replace_a_voter_whose_removal_is_in_doubt() {
+    simulate_if(&[], keeps_little, async |run| {
+        let (leader, behind, other) = leave_behind(run).await;
+        run.stop(leader).await;
+        for host in [leader, behind] {
+            run.fill_disk(host);
+            run.machines[host].volume(|volume| volume.occupied += volume.free());
+            // Both count as having drawn on half of their reserves.
+            run.host(host).reserve_bytes *= 2;
+        }
+        // The other files take the space that the reserve would give to the snapshot.
+        run.machines[behind].volume(|volume| volume.occupied += volume.allocated(space::RESERVE));
+        run.host(leader).is_enabled = true;
+        run.host(other).standing = Standing::Removing;
+        run.faults.add(other, Effect::Paused, u64::MAX);
+        run.end_faults(|fault| matches!(fault.effect, Effect::CutTo(_)));
+        run.audit().await;
+        assert_eq!(run.journal.report().excuses.get(&Excuse::FullStandIn), Some(&1));
+        run.host(other).standing = Standing::Voter;
+    });
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_leaves_its_snapshot_to_a_successor() {
+    simulate_if(&[], keeps_little, async |run| {
+        let (leader, behind, _) = leave_behind(run).await;
+        run.machines[leader].conditions(|conditions| conditions.hanging.extend(FileOperation::ALL));
+        run.faults.add(leader, Effect::StuckDisk, u64::MAX);
+        run.end_faults(|fault| fault.effect != Effect::StuckDisk);
+        run.demand("service", 0, async || run.probe(behind).await).await;
+        assert_ne!(run.era().leader.get(), leader);
     });
 }

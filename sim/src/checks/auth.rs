@@ -128,9 +128,9 @@ pub(crate) struct WatchPermission {
     pub(crate) requested_at: Index,
     /// The member's applied index when the watcher was created. `None` while the watcher does not exist.
     pub(crate) created_at: Option<Index>,
-    /// The entries that the member has skipped since, by installing snapshots. Their events are authorized at the end of
-    /// their range, because the member never had the states within it.
-    pub(crate) skipped: Vec<RangeInclusive<Index>>,
+    /// The index of the last snapshot that the member installed since. Earlier events are authorized at that
+    /// index.
+    pub(crate) snapshot_at: Option<Index>,
 }
 
 impl WatchPermission {
@@ -175,17 +175,17 @@ impl WatchPermission {
             self.caller = self.caller.without_expiry();
         }
         let Some(created) = self.created_at else { return Ok(()) };
+        let snapshot = self.snapshot_at.unwrap_or(Index::ZERO);
         for event in &response.events {
             let index = model.index_of(event.kv.mod_revision);
-            if index <= created {
-                continue;
-            }
-            let snapshot = self.skipped.iter().rfind(|it| *it.start() <= index).map(|it| *it.end());
-            let installed = snapshot.filter(|snapshot| *snapshot > created).map(|snapshot| auth.at(snapshot));
-            let applied = auth.between(created.max(snapshot.unwrap_or(created)), index);
-            if let Some(denial) =
-                installed.into_iter().chain(applied).find_map(|state| self.expected_denial(state, range))
-            {
+            let denial = match index {
+                _ if index <= created => None,
+                _ if index <= snapshot => self.expected_denial(auth.at(snapshot), range),
+                _ => auth
+                    .between(created.max(snapshot), index)
+                    .find_map(|state| self.expected_denial(state, range)),
+            };
+            if let Some(denial) = denial {
                 let problem =
                     format!("{self:?} of {range:?} received {event:?} of index {index} after {denial:?}");
                 return Rule::Permission.fail(problem);

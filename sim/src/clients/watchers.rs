@@ -184,9 +184,8 @@ impl Watchers {
             if let Output::Event(NodeEvent::SnapshotInstalled { index }) = output
                 && !is_fatal(outputs)
             {
-                let skipped = process.observed.applied_range.0.next()..=*index;
                 for watcher in process.calls.streams.values() {
-                    self.watchers[*watcher].permission.skipped.push(skipped.clone());
+                    self.watchers[*watcher].permission.snapshot_at = Some(*index);
                 }
             }
         }

@@ -70,7 +70,7 @@ pub enum Output {
         /// The responses.
         batch: WatchBatch,
     },
-    /// Close a watch stream whose client sends requests but does not read.
+    /// Close a watch stream that the member cannot continue. Its client resumes on a new one.
     CloseWatch {
         /// The stream.
         stream: u64,

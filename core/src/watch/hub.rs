@@ -75,6 +75,8 @@ pub struct WatchHub {
     waiting_for: BTreeSet<(i64, u64)>,
     /// The streams whose first queued response is complete, served round-robin.
     ready: VecDeque<u64>,
+    /// The streams that the hub has closed, until the node takes them.
+    closed: Vec<u64>,
     watchers: usize,
     slow_watchers: usize,
     sent_events: u64,
@@ -113,6 +115,7 @@ impl WatchHub {
             timers: BTreeSet::new(),
             waiting_for: BTreeSet::new(),
             ready: VecDeque::new(),
+            closed: Vec::new(),
             watchers: 0,
             slow_watchers: 0,
         }
@@ -290,6 +293,26 @@ impl WatchHub {
             self.push(stream, end);
             self.refresh(stream);
         }
+    }
+
+    /// Closes the streams that still hold events of an ended watcher, for [`WatchHub::take_closed`]. Such events wait for
+    /// previous values, and no range is left to check their permission against.
+    pub fn close_streams_with_orphans(&mut self) {
+        let has_orphans = self.streams.iter().filter(|(_, state)| state.has_orphaned_events());
+        for stream in has_orphans.map(|(&stream, _)| stream).collect::<Vec<_>>() {
+            self.abort(stream);
+        }
+    }
+
+    /// Takes a stream that the hub has closed. The transport must end it.
+    pub fn take_closed(&mut self) -> Option<u64> {
+        self.closed.pop()
+    }
+
+    /// Closes a stream whose client must resume on a new one.
+    fn abort(&mut self, stream: u64) {
+        self.closed.push(stream);
+        self.close(stream);
     }
 
     /// Cancels a watcher at the client's request. An unknown watcher is ignored.

@@ -183,6 +183,18 @@ impl Stream {
         self.queue.iter().map(|(batch, _)| &batch.response)
     }
 
+    /// Returns whether events are queued for a watcher that has ended.
+    pub(super) fn has_orphaned_events(&self) -> bool {
+        // Every watcher ends with a cancellation, which is queued after its events.
+        let mut with_events = BTreeSet::new();
+        self.queue.iter().any(|(WatchBatch { watch_ids, response }, _)| {
+            if !response.events.is_empty() {
+                with_events.extend(watch_ids.iter().copied());
+            }
+            response.canceled && with_events.contains(&response.watch_id)
+        })
+    }
+
     /// Returns the number of events in flight.
     pub(super) fn in_flight_events(&self) -> usize {
         self.in_flight_events

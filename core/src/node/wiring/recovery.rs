@@ -128,6 +128,10 @@ impl Node {
         self.finish_v2(done);
         self.follow_holds();
         self.watch.handle_restore(&self.replica.state.store().view());
+        // The skipped entries may have revoked a permission long ago.
+        if self.replica.state.auth().is_enabled() {
+            self.watch.close_streams_with_orphans();
+        }
         if self.replica.state.is_migrating() {
             self.watch.revoke(&|_, _| Err(Error::Migrating));
         }

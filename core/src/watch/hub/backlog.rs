@@ -28,8 +28,6 @@ pub(super) struct Backlog {
     latest: BTreeMap<u32, Weak<ColdValue>>,
     /// The latest view for each compact revision of the missing values. It has all rows of the earlier views.
     views: BTreeMap<i64, Parked<Box<dyn HistoryReader + Send>>>,
-    /// The streams that have lost their view, until the node takes them.
-    closed: Vec<u64>,
 }
 
 impl Backlog {
@@ -76,11 +74,6 @@ impl Backlog {
 }
 
 impl WatchHub {
-    /// Takes a stream that [`WatchHub::work`] has closed. The transport must end it.
-    pub fn take_closed(&mut self) -> Option<u64> {
-        self.backlog.closed.pop()
-    }
-
     /// Returns the next task that may start. A stream that lacks no value leaves the backlog.
     pub(super) fn start_previous_task(&mut self, store: &dyn HistoryReader) -> Option<PreviousTask> {
         while self.backlog.running() < self.options.tasks_max
@@ -103,8 +96,7 @@ impl WatchHub {
             let Some(view) = view.or_else(|| (compacted == store.compact_revision()).then(|| store.pin()))
             else {
                 self.backlog.streams.remove(&stream);
-                self.backlog.closed.push(stream);
-                self.close(stream);
+                self.abort(stream);
                 continue;
             };
             let overlap = OVERLAP_MAX.div_ceil(readers);

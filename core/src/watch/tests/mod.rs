@@ -692,3 +692,26 @@ fn a_loss_of_permissions_rechecks_only_the_streams_that_it_may_concern() {
         assert_eq!(checks.take(), expected);
     }
 }
+
+#[test]
+fn only_a_stream_with_events_of_an_ended_watcher_is_closed_for_them() {
+    let mut fixture = Fixture::new(options());
+    for (stream, owner, key) in [(2, "ann", "a"), (3, "bob", "a"), (4, "bob", "quiet")] {
+        fixture.hub.open(stream);
+        fixture.hub.set_owner(stream, Caller::user(owner, 1));
+        fixture.create(stream, &on(key));
+    }
+    fixture.put("a", "secret");
+    fixture.hub.revoke(&|caller, _| match caller.identity() {
+        Some(("ann", _)) => Ok(()),
+        _ => Err(crate::error::Error::PermissionDenied),
+    });
+    fixture.hub.close_streams_with_orphans();
+    fixture.hub.invariants();
+    assert_eq!([fixture.hub.take_closed(), fixture.hub.take_closed()], [Some(3), None]);
+    let sent = std::iter::from_fn(|| fixture.hub.poll());
+    let mut sent: Vec<_> =
+        sent.map(|(stream, it)| (stream, it.response.events.len(), it.response.canceled)).collect();
+    sent.sort_unstable();
+    assert_eq!(sent, [(2, 0, false), (2, 1, false), (4, 0, false), (4, 0, true)]);
+}

@@ -67,6 +67,23 @@ impl Set {
         }
     }
 
+    /// Returns whether a node that was just read seems worth caching.
+    fn wants(&mut self, block: u32, node: &Node) -> bool {
+        node.blocks() <= SET_BLOCKS / 2
+            && self.find(block).is_none()
+            && (node.level() > 0 || self.has_seen(block))
+    }
+
+    fn admit(&mut self, block: u32, node: Node) {
+        while self.size + node.blocks() > SET_BLOCKS {
+            self.evict_one();
+        }
+        self.size += node.blocks();
+        self.blocks[self.entries.len()] = block;
+        let uses = if node.level() == 0 { 1 } else { BRANCH_USES_MAX / 2 };
+        self.entries.push(Entry { uses, node });
+    }
+
     /// Returns whether the leaf was read recently, and records this read.
     fn has_seen(&mut self, block: u32) -> bool {
         if self.seen.contains(&block) {
@@ -111,25 +128,23 @@ impl Cache {
     /// Admits a node that was just read, if it seems worth caching. Returns a node whose buffer may be reusable.
     pub(super) fn insert(&self, block: u32, node: Node) -> Option<Node> {
         let Some(mut set) = self.set(block) else { return Some(node) };
-        let size = node.blocks();
-        if size > SET_BLOCKS / 2 || set.find(block).is_some() {
+        if set.wants(block, &node) {
+            set.admit(block, node);
+            return None;
+        }
+        if node.blocks() > LAST_BLOCKS_MAX || set.find(block).is_some() {
             return Some(node);
         }
-        if node.level() == 0 && !set.has_seen(block) {
-            if size > LAST_BLOCKS_MAX {
-                return Some(node);
-            }
-            return set.last.replace((block, node)).map(|(_, replaced)| replaced);
+        set.last.replace((block, node)).map(|(_, replaced)| replaced)
+    }
+
+    /// Admits a copy of a node that lies in a larger buffer, if it seems worth caching.
+    pub(super) fn insert_copy(&self, block: u32, node: &Node) {
+        if let Some(mut set) = self.set(block)
+            && set.wants(block, node)
+        {
+            set.admit(block, node.copy());
         }
-        while set.size + size > SET_BLOCKS {
-            set.evict_one();
-        }
-        set.size += size;
-        let at = set.entries.len();
-        set.blocks[at] = block;
-        let uses = if node.level() == 0 { 1 } else { BRANCH_USES_MAX / 2 };
-        set.entries.push(Entry { uses, node });
-        None
     }
 
     /// Drops the entry for a block that is about to be reused.

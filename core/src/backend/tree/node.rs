@@ -177,6 +177,11 @@ impl Node {
         is_leaf || count == 1 || usize::from(used[1]) <= self.key(1).len()
     }
 
+    /// Returns the same node in a buffer of its own.
+    pub(super) fn copy(&self) -> Self {
+        Self(Bytes::copy_from_slice(&self.0))
+    }
+
     /// Returns the node's buffer for reuse, unless it is shared.
     pub(super) fn into_blocks(self) -> Option<BytesMut> {
         self.0.try_into_mut().ok()

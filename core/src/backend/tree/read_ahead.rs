@@ -1,7 +1,7 @@
 //! Read-ahead for large scans, which read adjacent leaves with one system call.
 //!
 //! A commit writes the history's leaves sequentially, so a scan finds most of them next to each other in the
-//! file.
+//! file. A scan's nodes stay in the buffer, and only those that the cache admits are copied.
 //!
 //! **Invariant:** only blocks of the scanned commit are taken from the buffer, and they do not change while its view
 //! exists. Each node is verified when it is taken from the buffer.
@@ -14,7 +14,7 @@ use super::node::{BLOCK, Node, Pointer};
 use super::pages::{Pages, read_exact};
 
 /// The maximum number of blocks per read of a scan.
-const BLOCKS_MAX: u32 = 16;
+pub(super) const BLOCKS_MAX: u32 = 16;
 /// That number for scattered nodes. A disk reads these blocks about as quickly as one.
 const SPAN_BLOCKS_MAX: u32 = 32;
 
@@ -22,7 +22,9 @@ const SPAN_BLOCKS_MAX: u32 = 32;
 #[derive(Default)]
 pub(super) struct ReadAhead {
     first: u32,
-    blocks: Vec<u8>,
+    blocks: Bytes,
+    /// The buffer of the previous read. The scan has left its nodes by the time of the next read, which reuses it.
+    previous: Bytes,
     /// The number of cache misses so far. A read fetches at most this many blocks, so short scans
     /// waste little.
     missed: u32,
@@ -41,7 +43,7 @@ impl ReadAhead {
         self.missed = BLOCKS_MAX.min(self.missed + 1);
         match self.take(at) {
             Some(node) => {
-                pages.cache.insert(at.block, node.clone());
+                pages.cache.insert_copy(at.block, &node);
                 Ok(node)
             }
             // Reading the node separately reports a failure with its exact offset.
@@ -59,12 +61,12 @@ impl ReadAhead {
             }
         }
         // The failure of a large read may belong to a block between the nodes.
-        self.take(at).map_or_else(|| pages.read(at), Ok)
+        self.take(at).map_or_else(|| pages.read(at), |node| Ok(node.copy()))
     }
 
     /// Returns a node if it is buffered and intact.
     fn take(&self, at: Pointer) -> Option<Node> {
-        Node::check(Bytes::copy_from_slice(self.buffered(at)?), at.sum).ok()
+        Node::check(self.blocks.slice_ref(self.buffered(at)?), at.sum).ok()
     }
 
     fn buffered(&self, at: Pointer) -> Option<&[u8]> {
@@ -90,10 +92,12 @@ impl ReadAhead {
     }
 
     fn load(&mut self, pages: &Pages, first: u32, blocks: u32) {
-        self.first = first;
-        self.blocks.resize(blocks as usize * BLOCK, 0);
-        if read_exact(&*pages.file, u64::from(first) * BLOCK as u64, &mut self.blocks).is_err() {
-            self.blocks.clear();
+        let mut buffer = std::mem::take(&mut self.previous).try_into_mut().unwrap_or_default();
+        buffer.resize(blocks as usize * BLOCK, 0);
+        if read_exact(&*pages.file, u64::from(first) * BLOCK as u64, &mut buffer).is_err() {
+            buffer.clear();
         }
+        self.first = first;
+        self.previous = std::mem::replace(&mut self.blocks, buffer.freeze());
     }
 }

@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use super::cursor::{self, Cursor};
 use super::database::Database;
-use super::fatal;
 use super::node::{BLOCK, Node};
+use super::{fatal, read_ahead};
 use crate::backend::overlay::no_keys_between;
 use crate::backend::{Row, Table, View, Visit};
 use crate::error::Fatal;
@@ -58,10 +58,14 @@ fn rows_until(leaf: &Node, end: Bound<&[u8]>) -> usize {
     at + usize::from(equal && inclusive)
 }
 
-/// Copies a value so that it does not keep the whole leaf alive. A value of half a block or more is shared
+/// Copies a value so that it does not keep its buffer alive. A value of half that buffer's usual size or more is shared
 /// instead.
-fn copy_or_share(leaf: &Node, value: &[u8]) -> Bytes {
-    if value.len() >= BLOCK / 2 { leaf.share(value) } else { Bytes::copy_from_slice(value) }
+fn copy_or_share(leaf: &Node, value: &[u8], buffer_blocks: u32) -> Bytes {
+    if value.len() >= buffer_blocks as usize * BLOCK / 2 {
+        leaf.share(value)
+    } else {
+        Bytes::copy_from_slice(value)
+    }
 }
 
 impl TreeView {
@@ -172,7 +176,8 @@ impl Iterator for Rows<'_> {
         loop {
             let (leaf, at, until) = self.leaf.as_mut()?;
             if *at < *until {
-                let row = (leaf.whole_key(*at).into_owned().into(), copy_or_share(leaf, leaf.row(*at).1));
+                let value = copy_or_share(leaf, leaf.row(*at).1, read_ahead::BLOCKS_MAX);
+                let row = (leaf.whole_key(*at).into_owned().into(), value);
                 *at += 1;
                 return Some(Ok(row));
             }
@@ -188,7 +193,7 @@ impl Iterator for Rows<'_> {
 
 impl View for TreeView {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
-        self.find(table, key, copy_or_share)
+        self.find(table, key, |leaf, value| copy_or_share(leaf, value, 1))
     }
 
     fn inspect(&self, table: Table, key: &[u8], inspect: &mut dyn FnMut(&[u8])) -> Result<(), Fatal> {

@@ -37,6 +37,7 @@ mod features;
 mod force;
 mod forward;
 mod founding;
+mod growth;
 mod hash;
 mod health;
 mod latency;

@@ -49,6 +49,8 @@ pub struct Faults {
     pub hung_snapshots: BTreeSet<MemberId>,
     /// Changes the header of each snapshot on its way.
     pub change_snapshot_header: Option<fn(Bytes) -> Bytes>,
+    /// The clients of these watch streams do not read.
+    pub unread_streams: BTreeSet<u64>,
     /// A member that reports a fatal error is removed from the cluster. Otherwise the error causes a panic.
     pub allow_fatal_errors: bool,
 }
@@ -231,7 +233,7 @@ impl<L: Log> TestCluster<L> {
                     let earlier = self.replies.insert(request, result);
                     assert!(earlier.is_none(), "request {request} received two responses");
                 }
-                Output::Watch { stream, batch } => {
+                Output::Watch { stream, batch } if !self.faults.unread_streams.contains(&stream) => {
                     for response in batch.responses() {
                         self.watch_responses.push(response);
                         self.member(id).completions.push_back(Input::WatchCredit { stream, responses: 1 });

@@ -12,9 +12,10 @@ mod behind;
 mod deliver;
 mod held;
 mod large;
+mod streams;
 mod tasks;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::catch_up::Window;
@@ -46,7 +47,7 @@ pub struct WatchHub {
     rng: Rng,
     /// The last revision that synced watchers were notified of.
     revision: i64,
-    streams: BTreeMap<u64, Stream>,
+    streams: streams::Streams,
     groups: Groups,
     /// The events not yet delivered to synced watchers.
     pending: deliver::PendingEvents,
@@ -98,7 +99,7 @@ impl WatchHub {
             rng: Rng::derive(seed, &[0]),
             revision: 0,
             sent_events: 0,
-            streams: BTreeMap::new(),
+            streams: streams::Streams::default(),
             groups: Groups::new(seed),
             pending: deliver::PendingEvents::default(),
             in_flight: InFlightBytes::default(),
@@ -414,7 +415,7 @@ impl WatchHub {
         self.discard_window();
         let (notified, revision) = (self.revision, store.revision());
         let mut behind = Vec::new();
-        for (&stream, state) in &self.streams {
+        for (&stream, state) in self.streams.iter() {
             work::add(state.watchers.len());
             for (&id, watcher) in &state.watchers {
                 let position = watcher.next.max(notified + 1);
@@ -447,7 +448,7 @@ impl WatchHub {
     /// Asserts the invariants that hold between calls.
     pub fn invariants(&self) {
         let mut slow = 0;
-        for (&stream, state) in &self.streams {
+        for (&stream, state) in self.streams.iter() {
             slow += state.unsynced.len();
             for (&id, watcher) in &state.watchers {
                 let is_held = state.held.contains(&(watcher.next, id));

@@ -1,4 +1,4 @@
-//! A safe interface to AWS-LC's X.509 path validation. `net/client/src/tls/path.rs` is its only caller.
+//! A safe interface to AWS-LC's X.509 path validation. Only `net/client/src/tls` calls it.
 //!
 //! Invariants: every C object belongs to one call and is freed when that call returns, so threads share nothing. Each
 //! call leaves the thread's error queue empty, because rustls uses the same library.
@@ -44,6 +44,18 @@ pub fn is_signed_by(certificate: &[u8], issuer: &[u8]) -> bool {
     unsafe {
         let key = sys::X509_get0_pubkey(issuer.pointer);
         !key.is_null() && sys::X509_verify(certificate.pointer, key) == 1
+    }
+}
+
+/// Returns whether the key of the certificate `issuer` made the signature of a revocation list. Both are in DER.
+pub fn is_list_signed_by(list: &[u8], issuer: &[u8]) -> bool {
+    let _library = Library::enter();
+    let (Ok(len), Ok(issuer)) = (c_long::try_from(list.len()), parse(issuer)) else { return false };
+    // SAFETY: the parser reads at most `len` bytes and returns a new list. The key belongs to `issuer`, which is alive.
+    unsafe {
+        let list = Owned::new(sys::d2i_X509_CRL(null_mut(), &mut list.as_ptr(), len), sys::X509_CRL_free);
+        let key = sys::X509_get0_pubkey(issuer.pointer);
+        list.is_ok_and(|list| !key.is_null() && sys::X509_CRL_verify(list.pointer, key) == 1)
     }
 }
 

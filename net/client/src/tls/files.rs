@@ -11,7 +11,7 @@ use std::sync::Arc;
 use rustls::DistinguishedName;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
-use x509_parser::prelude::{CertificateRevocationList, FromDer};
+use x509_parser::prelude::{CertificateRevocationList, FromDer, ParsedExtension, X509Certificate};
 
 use super::TlsError;
 use super::certificate::{Certificate, hexadecimal};
@@ -169,8 +169,8 @@ pub(super) fn system_trust_store() -> TrustStore {
     TrustStore { trusted: listed.into_iter().filter_map(parse).collect(), hints: Vec::new() }
 }
 
-/// Reads revocation lists: any number in DER, followed by any number in PEM.
-pub(super) fn revocations(path: &Path) -> Result<Revocations, TlsError> {
+/// Reads revocation lists: any number in DER, followed by any number in PEM. A trusted CA's list must have its signature.
+pub(super) fn revocations(path: &Path, trust_store: &TrustStore) -> Result<Revocations, TlsError> {
     let bytes = read(path)?;
     let malformed =
         |why: &dyn Display| TlsError(format!("malformed revocation list in {}: {why}", path.display()));
@@ -199,11 +199,35 @@ pub(super) fn revocations(path: &Path) -> Result<Revocations, TlsError> {
             "no list follows the text at line {line}, so the file may be cut off"
         )));
     }
+    if let Some(before) = parsed.iter().position(|list| lacks_its_signature(list, trust_store)) {
+        return Err(malformed(&format_args!("list {} does not have the signature of its CA", before + 1)));
+    }
     let lists = parsed.iter().map(|list| {
         let serials = list.iter_revoked_certificates().map(|revoked| hexadecimal(revoked.raw_serial()));
         (list.issuer().as_raw().to_vec(), serials.collect())
     });
     Ok(Revocations { lists: lists.collect() })
+}
+
+/// Returns whether a list names trusted CAs, none of which has signed it. A changed serial number shows in no other way.
+fn lacks_its_signature(list: &CertificateRevocationList<'_>, trust_store: &TrustStore) -> bool {
+    let key_id = list.extensions().iter().find_map(|extension| match extension.parsed_extension() {
+        ParsedExtension::AuthorityKeyIdentifier(authority) => authority.key_identifier.as_ref(),
+        _ => None,
+    });
+    // A new CA often has the name of the one that it replaces.
+    let has_other_key = |der: &[u8]| {
+        let is_other = |parsed: &ParsedExtension<'_>| matches!(parsed, ParsedExtension::SubjectKeyIdentifier(own) if key_id.is_some_and(|id| id.0 != own.0));
+        X509Certificate::from_der(der)
+            .is_ok_and(|(_, ca)| ca.iter_extensions().any(|it| is_other(it.parsed_extension())))
+    };
+    let named = trust_store
+        .trusted
+        .iter()
+        .filter(|(der, ca)| ca.subject_der == list.issuer().as_raw() && !has_other_key(der));
+    let mut named = named.peekable();
+    named.peek().is_some()
+        && !named.any(|(der, _)| cairn_platform::x509::is_list_signed_by(list.as_raw(), der))
 }
 
 /// Returns the certificate and key paths. Either both or neither must be set.

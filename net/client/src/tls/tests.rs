@@ -246,6 +246,44 @@ fn the_error_for_an_unusable_file_names_its_form() {
     }
 }
 
+#[test]
+fn no_changed_bit_of_a_revocation_list_frees_a_certificate() {
+    let (directory, [ca, namesake]) = (tempfile::tempdir().unwrap(), ["ca", "ca"].map(TestCa::new));
+    let trusted =
+        files::trust_store(&ca.options(directory.path(), "a", &[], 9).trusted_ca_file.unwrap()).unwrap();
+    let list_of = |ca: &TestCa| {
+        let now = SystemTime::now();
+        let revoked = rcgen::RevokedCertParams {
+            serial_number: 0x1234.into(),
+            revocation_time: now.into(),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = rcgen::CertificateRevocationListParams {
+            this_update: now.into(),
+            next_update: (now + LIMIT).into(),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![revoked],
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        list.signed_by(&ca.issuer).unwrap().der().to_vec()
+    };
+    let serials = |list: &[u8]| {
+        let path = directory.path().join("list");
+        std::fs::write(&path, list).unwrap();
+        files::revocations(&path, &trusted).map(|mut read| read.lists.remove(0).1)
+    };
+    let list = list_of(&ca);
+    let whole = serials(&list).unwrap();
+    assert_eq!(serials(&list_of(&namesake)).unwrap(), whole, "another CA of that name may have a list too");
+    for at in 0..list.len() {
+        let mut damaged = list.clone();
+        damaged[at] ^= 1 << (at % 8);
+        assert!(serials(&damaged).ok().is_none_or(|serials| serials == whole), "byte {at}");
+    }
+}
+
 #[tokio::test]
 async fn only_listed_names_are_allowed() {
     let directory = tempfile::tempdir().unwrap();

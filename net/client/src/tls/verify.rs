@@ -82,8 +82,11 @@ impl Policy {
             Some(path) => Reloaded::open(vec![path.clone()], move || trust_store(&path))?,
             None => Reloaded::open(Vec::new(), || Ok(system_trust_store()))?,
         };
+        let cas = trust_store.clone();
         let revocations = match options.crl_file.clone() {
-            Some(path) => Some(Reloaded::open(vec![path.clone()], move || revocations(&path))?),
+            Some(path) => {
+                Some(Reloaded::open(vec![path.clone()], move || revocations(&path, &cas.current()))?)
+            }
             None => None,
         };
         Ok(Arc::new(Self {

@@ -188,8 +188,8 @@ fn choose<'a>(survivors: &[(&'a Path, Position)]) -> Result<(&'a Path, Vec<Strin
         let counts = survivors.iter().all(|(_, witness)| volume_counts(other.directory, recorded(witness)));
         if !counts {
             findings.push(format!(
-                "not counted: {name} is an earlier volume of its member, which has since healed onto another directory; \
-                 export that directory too if it still exists"
+                "not counted: {name} is not the volume that another survivor records for its member; \
+                 export that volume too if it still exists"
             ));
         }
         if let Some(first) = conflict {

@@ -1,6 +1,6 @@
 //! The requests that a member refuses in its condition.
 
-use crate::api::{AlarmAction, MigrationRequest, Request, V2Request};
+use crate::api::{AlarmAction, AuthRequest, MigrationRequest, Request, V2Request};
 use crate::caller::Caller;
 use crate::error::Error;
 use crate::mvcc;
@@ -27,7 +27,7 @@ pub enum Limit {
     Shadow,
     /// Writes fail with the error of a full disk.
     NoWrites,
-    /// Requests for keys, leases and snapshots fail with [`Error::Corrupt`], and watch streams are closed.
+    /// Requests for keys, leases and snapshots, and reads of users and roles, fail with [`Error::Corrupt`], and watch streams are closed.
     NoData,
 }
 
@@ -105,7 +105,7 @@ fn concerns_data(request: &Request) -> bool {
         request,
         Request::Status
             | Request::Alarm(_)
-            | Request::Auth(_)
+            | Request::Auth(AuthRequest::Status | AuthRequest::Credentials { .. } | AuthRequest::Change(_))
             | Request::MemberList { .. }
             | Request::MemberAdd { .. }
             | Request::MemberRemove { .. }

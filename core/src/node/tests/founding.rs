@@ -80,7 +80,9 @@ fn a_cluster_that_began_empty_serves_no_data_beside_older_data_until_the_alarm_e
         Request::Range(RangeRequest { key: "a".into(), serializable: true, ..RangeRequest::default() });
     for id in cluster.ids() {
         assert_eq!(cluster.member(id).node.condition().database, Database::BeganEmpty);
-        for request in [get("a"), local.clone(), Request::Snapshot, Request::LeaseKeepAlive { id: 1 }] {
+        let users = Request::Auth(crate::api::AuthRequest::UserList);
+        for request in [get("a"), local.clone(), Request::Snapshot, Request::LeaseKeepAlive { id: 1 }, users]
+        {
             assert_eq!(cluster.call(id, request), Err(Error::Corrupt));
         }
     }

@@ -64,9 +64,8 @@ impl Disk {
     /// # Errors
     /// The sync fails, or the device has no counters.
     pub fn written_bytes(&self) -> Result<u64, BenchError> {
-        programs::output(programs::command("sync").arg("--file-system").arg(&self.path))?;
         // Mounting writes too, so zero means that the kernel does not count.
-        let bytes = disk_bytes(&self.path).filter(|bytes| *bytes > 0);
+        let bytes = synced_disk_bytes(&self.path).filter(|bytes| *bytes > 0);
         bytes.ok_or_else(|| BenchError::Failed("the loop device has no statistics in /sys".to_owned()))
     }
 
@@ -89,9 +88,10 @@ impl Drop for Disk {
     }
 }
 
-/// Returns the bytes that all processes have written to the block device of `path`, or `None` if `path` is
-/// not on a block device.
-pub(crate) fn disk_bytes(path: &Path) -> Option<u64> {
+/// Syncs the file system of `path`, and returns the bytes that all processes have written to its block device. Returns `None`
+/// if there is no such device.
+pub(crate) fn synced_disk_bytes(path: &Path) -> Option<u64> {
+    rustix::fs::syncfs(fs::File::open(path).ok()?).ok()?;
     let device = fs::metadata(path).ok()?.dev();
     // Split the device number as glibc's `major` and `minor` do.
     let major = ((device >> 8) & 0xfff) | ((device >> 32) & !0xfff);
@@ -107,6 +107,6 @@ mod tests {
 
     #[test]
     fn a_path_without_a_block_device_has_no_byte_count() {
-        assert_eq!(disk_bytes(Path::new("/proc")), None);
+        assert_eq!(synced_disk_bytes(Path::new("/proc")), None);
     }
 }

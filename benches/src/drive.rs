@@ -19,6 +19,8 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
+use crate::error::BenchError;
+
 /// How long an open loop continues after its last operation was due.
 const BACKLOG_MAX: Duration = Duration::from_secs(10);
 /// The pacer's longest sleep, which keeps it from missing a due time by much.
@@ -83,6 +85,14 @@ impl Measurements {
     /// Returns the number of successful operations.
     pub fn done(&self) -> u64 {
         self.latency.len()
+    }
+
+    /// Returns the measurements if no operation failed, and the first error otherwise.
+    pub(crate) fn checked(self) -> Result<Self, BenchError> {
+        match self.errors.first_key_value() {
+            None => Ok(self),
+            Some((text, count)) => Err(BenchError::Failed(format!("{count} operations failed: {text}"))),
+        }
     }
 
     fn add(&mut self, other: &Measurements) {

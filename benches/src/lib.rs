@@ -2,8 +2,8 @@
 //!
 //! - [`load::run`] runs one load, described by [`options::LoadOptions`], and returns a [`report::Report`].
 //!   [`drive`] schedules the operations of [`drive::Worker`]s in a closed or an open loop.
-//! - [`runner`] runs rows on etcd and on Cairn and checks the ratios. [`compare`] has the rows of this crate's loads, and
-//!   [`table`] those of kube-apiserver and etcd's own benchmark tool. [`testbed::Testbed`] starts their servers.
+//! - [`runner`] runs rows on etcd and on Cairn and checks the ratios. [`table`] has the rows, and
+//!   [`testbed::Testbed`] starts their servers.
 //! - [`steady`] is a load with the shape of Kubernetes' requests, with a soak test and a test of a large database.
 //! - [`cold`] measures requests that miss all caches, on disks with slow reads.
 //! - [`scenario`] has the stress scenarios, such as a greedy client or a million keys.
@@ -18,7 +18,6 @@
 
 pub mod access;
 pub mod cold;
-pub mod compare;
 pub mod connection;
 mod disk;
 pub mod drive;

@@ -13,7 +13,7 @@ use crate::median::median;
 /// The number of syncs in the disk measurement.
 const SYNCS: usize = 200;
 
-/// The machine and the server versions.
+/// The machine, and the time and the commit of a measurement.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Machine {
     /// The date in UTC.
@@ -28,13 +28,11 @@ pub(crate) struct Machine {
     pub(crate) memory_gib: u64,
     /// The kernel release.
     pub(crate) kernel: String,
-    /// The versions of etcd, of the etcd for the v2 rows, and of Cairn.
-    pub(crate) versions: [String; 3],
 }
 
 impl Machine {
     /// Inspects the machine. Values that cannot be determined are `unknown`.
-    pub(crate) fn inspect(etcd: [&Path; 2], cairn: &Path) -> Self {
+    pub(crate) fn inspect() -> Self {
         let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let field = |text: &str, name: &str| {
             let line = text.lines().find(|line| line.starts_with(name))?;
@@ -58,8 +56,6 @@ impl Machine {
             processor: format!("{model}, {cores} cores"),
             memory_gib: kib >> 20,
             kernel: kernel.trim().to_owned(),
-            versions: [(etcd[0], "etcd Version: "), (etcd[1], "etcd Version: "), (cairn, "Cairn Version: ")]
-                .map(version),
         }
     }
 }
@@ -78,7 +74,7 @@ fn first_line(command: &mut Command) -> String {
 }
 
 /// Returns the rest of the line that starts with `words` in a binary's `--version` output.
-pub(crate) fn version((binary, words): (&Path, &str)) -> String {
+pub(crate) fn version(binary: &Path, words: &str) -> String {
     let text = output(Command::new(binary).arg("--version")).unwrap_or_default();
     text.lines().find_map(|line| line.strip_prefix(words)).map_or_else(unknown, str::to_owned)
 }

@@ -8,7 +8,6 @@ use std::process::ExitCode;
 // The generator allocates often, and the system allocator would take a seventh of its CPU time.
 use cairn_allocator as _;
 use cairn_benches::cold::Cold;
-use cairn_benches::compare::{CompareOptions, compare};
 use cairn_benches::error::BenchError;
 use cairn_benches::load;
 use cairn_benches::options::{Consistency, HttpCall, Kind, LoadOptions};
@@ -111,13 +110,7 @@ enum Command {
     },
     /// Updates keys at a fixed rate as Kubernetes does, with watchers and compactions.
     Steady(SteadyOptions),
-    /// Runs etcd and Cairn alternately on the same disk and compares them; exits with 2 if a required bound
-    /// is violated or a run fails.
-    Compare {
-        #[command(flatten)]
-        options: CompareOptions,
-    },
-    /// Compares the server that `CAIRN_BIN` names with the best of several etcd releases, under others' clients; exits
+    /// Compares the server that `CAIRN_BIN` names with the best of several etcd releases; exits
     /// with 2 if a required bound is violated or a run fails.
     Table(TableOptions),
     #[command(flatten)]
@@ -171,7 +164,6 @@ async fn main() -> ExitCode {
         Command::Connect { load } => (Kind::Connect, load),
         Command::Http { load, call } => (Kind::Http(call), load),
         Command::Steady(options) => return finish(run_steady(&options).await),
-        Command::Compare { options } => return finish(run_comparison(&options).await),
         Command::Table(options) => return finish(run_table(&options).await),
         Command::Scenario(scenario) => return finish(run_scenario(scenario).await),
     };
@@ -207,13 +199,6 @@ async fn run_steady(options: &SteadyOptions) -> Result<u64, BenchError> {
         print!("{}", run.table());
     }
     Ok(run.report.failures())
-}
-
-async fn run_comparison(options: &CompareOptions) -> Result<u64, BenchError> {
-    let outcome = compare(options, |step| eprintln!("{step}")).await?;
-    print!("{}", outcome.table());
-    // A quick run only shows that all rows work, so its figures are not checked.
-    Ok(if options.quick { outcome.failed_runs() } else { outcome.failures() } as u64)
 }
 
 async fn run_table(options: &TableOptions) -> Result<u64, BenchError> {

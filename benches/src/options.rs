@@ -1,10 +1,10 @@
 //! The options of a load.
 //!
-//! The defaults are defined once, in [`LoadOptions::default`]. The command line and `compare` both use them.
+//! The defaults are defined once, in [`LoadOptions::default`]. The command line and `table` both use them.
 
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::{Args, Command, ValueEnum};
 
 use crate::access::AccessOptions;
 use crate::size::Size;
@@ -92,6 +92,15 @@ impl Default for LoadOptions {
             access: AccessOptions::default(),
         }
     }
+}
+
+/// Parses flags that are known to be valid.
+///
+/// # Panics
+/// A flag is invalid or missing.
+pub fn parse<T: Args>(flags: &[&str]) -> T {
+    let command = T::augment_args(Command::new("flags").no_binary_name(true));
+    T::from_arg_matches(&command.get_matches_from(flags)).expect("the flags are valid")
 }
 
 /// The consistency of reads.

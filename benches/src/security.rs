@@ -1,9 +1,10 @@
 //! Sets up client authentication on a measured server: certificates before the server starts, and users
 //! afterwards.
 //!
-//! The certificates use ECDSA P-256 and are stored in the server's temporary directory. The user may access
+//! The certificates are stored in the server's temporary directory. The user may access
 //! only the load's keys, so that each request goes through a realistic permission check.
 
+use std::fmt;
 use std::path::Path;
 
 use cairn_client::proto::authpb::Permission;
@@ -14,19 +15,47 @@ use cairn_client::proto::etcdserverpb::{
     AuthUserGrantRoleRequest,
 };
 use cairn_core::types::prefix_end;
-use cairn_harness::grpc;
 use rcgen::{
-    BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, SignatureAlgorithm,
 };
 use tonic::Status;
 
 use crate::access::AccessOptions;
-use crate::connection::READY;
+use crate::connection::{READY, connect};
 use crate::error::BenchError;
 use crate::options::LoadOptions;
 
 /// The name and password of the user that runs the loads.
 pub(crate) const USER: (&str, &str) = ("bench", "bench-password");
+
+/// That user may access the keys with this prefix, and those of the generator.
+pub(crate) const PERMITTED_PREFIX: &str = "/registry/";
+
+/// The algorithm of a private key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyType {
+    /// ECDSA with P-256.
+    Ecdsa,
+    /// RSA with 2,048 bits.
+    Rsa,
+}
+
+impl KeyType {
+    pub(crate) fn algorithm(self) -> &'static SignatureAlgorithm {
+        match self {
+            Self::Ecdsa => &rcgen::PKCS_ECDSA_P256_SHA256,
+            Self::Rsa => &rcgen::PKCS_RSA_SHA256,
+        }
+    }
+
+    pub(crate) fn jwt_method(self) -> &'static str {
+        match self {
+            Self::Ecdsa => "ES256",
+            Self::Rsa => "RS256",
+        }
+    }
+}
 
 /// How a server authenticates its clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,12 +65,28 @@ pub enum Security {
     Open,
     /// Plain text without authentication, with the v2 API enabled.
     OpenWithV2,
-    /// TLS with client certificates.
+    /// TLS with client certificates, whose keys use ECDSA.
     Certificates,
-    /// The same between the members too.
-    ClientAndPeerCertificates,
+    /// TLS with certificates for the clients and between the members.
+    ClientAndPeerCertificates(KeyType),
     /// Plain text with a user that may access the load's keys.
     Users,
+    /// Like `Certificates`, and the client's certificate names that user.
+    CertificateUsers,
+}
+
+impl fmt::Display for Security {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Open => "plain text",
+            Self::OpenWithV2 => "plain text, with the v2 API",
+            Self::Certificates => "TLS with ECDSA for clients",
+            Self::ClientAndPeerCertificates(KeyType::Ecdsa) => "TLS with ECDSA",
+            Self::ClientAndPeerCertificates(KeyType::Rsa) => "TLS with RSA",
+            Self::Users => "plain text, with a user's password",
+            Self::CertificateUsers => "TLS with ECDSA for clients, with a user's certificate",
+        })
+    }
 }
 
 /// Creates a CA, a server certificate and a client certificate in `directory`. Returns the server's flags and
@@ -49,7 +94,10 @@ pub enum Security {
 ///
 /// # Errors
 /// A file cannot be written.
-pub(crate) fn create_certificates(directory: &Path) -> Result<(Vec<String>, AccessOptions), BenchError> {
+pub(crate) fn create_certificates(
+    directory: &Path,
+    key_type: KeyType,
+) -> Result<(Vec<String>, AccessOptions), BenchError> {
     let failed = |error: rcgen::Error| BenchError::Failed(format!("creating a certificate: {error}"));
     let write = |name: &str, text: String| {
         let path = directory.join(name);
@@ -59,16 +107,17 @@ pub(crate) fn create_certificates(directory: &Path) -> Result<(Vec<String>, Acce
     let mut ca_params = CertificateParams::new(Vec::new()).map_err(failed)?;
     ca_params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     ca_params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = KeyPair::generate_for(key_type.algorithm()).map_err(failed)?;
     let ca = write("ca.pem", ca_params.self_signed(&key).map_err(failed)?.pem())?;
     let issuer = Issuer::new(ca_params, key);
     let mut pairs = Vec::new();
     for name in ["server", "client"] {
         let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).map_err(failed)?;
+        params.distinguished_name.push(DnType::CommonName, USER.0);
         // etcd's JSON gateway uses the server's certificate as its client certificate.
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = KeyPair::generate_for(key_type.algorithm()).map_err(failed)?;
         let signed = params.signed_by(&key, &issuer).map_err(failed)?;
         let cert = write(&format!("{name}.pem"), signed.pem())?;
         pairs.push((cert, write(&format!("{name}-key.pem"), key.serialize_pem())?));
@@ -87,8 +136,8 @@ pub(crate) fn create_certificates(directory: &Path) -> Result<(Vec<String>, Acce
 ///
 /// # Errors
 /// The server rejects a request.
-pub(crate) async fn enable_auth(endpoint: &str) -> Result<AccessOptions, BenchError> {
-    let mut client = AuthClient::new(grpc::connect(endpoint).await?);
+pub(crate) async fn enable_auth(endpoint: &str, access: &AccessOptions) -> Result<(), BenchError> {
+    let mut client = AuthClient::new(connect(endpoint, &access.open(endpoint).await?).await?);
     let mut steps = async || -> Result<(), Status> {
         for (name, role) in [("root", "root"), (USER.0, USER.0)] {
             let (name, role) = (name.to_owned(), role.to_owned());
@@ -98,9 +147,9 @@ pub(crate) async fn enable_auth(endpoint: &str) -> Result<AccessOptions, BenchEr
             client.role_add(AuthRoleAddRequest { name: role.clone() }).await?;
             client.user_grant_role(AuthUserGrantRoleRequest { user: name, role }).await?;
         }
-        let keys = LoadOptions::default().prefix;
-        let end = prefix_end(keys.as_bytes());
-        for (key, range_end) in [(keys, end), (READY.to_owned(), Vec::new())] {
+        let prefixes = [LoadOptions::default().prefix, PERMITTED_PREFIX.to_owned()];
+        let ranges = prefixes.map(|prefix| (prefix_end(prefix.as_bytes()), prefix));
+        for (range_end, key) in ranges.into_iter().chain([(Vec::new(), READY.to_owned())]) {
             let perm = Permission {
                 perm_type: Type::Readwrite.into(),
                 key: key.into(),
@@ -112,6 +161,5 @@ pub(crate) async fn enable_auth(endpoint: &str) -> Result<AccessOptions, BenchEr
         }
         client.auth_enable(AuthEnableRequest {}).await.map(drop)
     };
-    steps().await.map_err(BenchError::prepare("creating the users"))?;
-    Ok(AccessOptions { user: Some(format!("{}:{}", USER.0, USER.1)), ..AccessOptions::default() })
+    steps().await.map_err(BenchError::prepare("creating the users"))
 }

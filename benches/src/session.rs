@@ -69,6 +69,13 @@ impl LeaseWorker {
         Ok(worker)
     }
 
+    /// Renews any lease on this client's stream.
+    pub(crate) async fn renew(&mut self, id: i64) -> Result<(), Status> {
+        let sent = self.requests.send(LeaseKeepAliveRequest { id }).await;
+        sent.map_err(|_| Status::unavailable("the keepalive stream ended"))?;
+        self.receive().await
+    }
+
     async fn receive(&mut self) -> Result<(), Status> {
         match self.responses.message().await? {
             Some(response) if response.ttl > 0 => Ok(()),
@@ -80,9 +87,7 @@ impl LeaseWorker {
 
 impl Worker for LeaseWorker {
     async fn operate(&mut self, _: u64) -> Result<(), Status> {
-        let sent = self.requests.send(LeaseKeepAliveRequest { id: self.id }).await;
-        sent.map_err(|_| Status::unavailable("the keepalive stream ended"))?;
-        self.receive().await
+        self.renew(self.id).await
     }
 }
 

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::proto::etcdserverpb::{PutRequest, RangeRequest};
 use cairn_harness::usage::Usage;
-use cairn_harness::{Cluster, Deadline, Member, Ports, TIMEOUT};
+use cairn_harness::{Cluster, Deadline, Member, Ports, Process, TIMEOUT};
 
 use crate::access::AccessOptions;
 use crate::connection::{READY, connect};
 use crate::error::BenchError;
-use crate::security::{self, Security};
+use crate::security::{self, KeyType, Security, USER};
 
 /// 32 GiB, because ten million keys exceed the default quota of 2 GiB.
 const QUOTA: &str = "--quota-backend-bytes=34359738368";
@@ -58,18 +58,21 @@ impl Testbed {
     ) -> Result<Self, BenchError> {
         let mut cluster = Cluster::new_in(parent, binary, &Ports::for_members(size), &[QUOTA])?;
         let (flags, access) = match security {
-            Security::Certificates | Security::ClientAndPeerCertificates => {
-                security::create_certificates(cluster.directory())?
+            Security::Certificates | Security::CertificateUsers => {
+                security::create_certificates(cluster.directory(), KeyType::Ecdsa)?
+            }
+            Security::ClientAndPeerCertificates(key) => {
+                security::create_certificates(cluster.directory(), key)?
             }
             Security::OpenWithV2 => (vec!["--enable-v2".to_owned()], AccessOptions::default()),
             Security::Open | Security::Users => Default::default(),
         };
         for member in &mut cluster.members {
-            if security == Security::ClientAndPeerCertificates {
+            if let Security::ClientAndPeerCertificates(_) = security {
                 let [ca, cert, key] = access.tls_files().expect("the certificates were created");
                 member.use_mutual_tls(ca, cert, key);
             } else {
-                member.client_tls = security == Security::Certificates;
+                member.client_tls = access.tls_files().is_some();
                 member.flags.extend_from_slice(&flags);
             }
             configure(member);
@@ -79,8 +82,11 @@ impl Testbed {
         for index in 0..size {
             testbed.wait_until_serving(index, true).await?;
         }
+        if matches!(security, Security::Users | Security::CertificateUsers) {
+            security::enable_auth(&testbed.endpoint(), &testbed.access).await?;
+        }
         if security == Security::Users {
-            testbed.access = security::enable_auth(&testbed.endpoint()).await?;
+            testbed.access.user = Some(format!("{}:{}", USER.0, USER.1));
         }
         Ok(testbed)
     }
@@ -139,17 +145,27 @@ impl Testbed {
         Ok(())
     }
 
-    /// Polls with gRPC requests instead of `/health`, because the first request is what a restart is measured by, and
-    /// because the member may require a client certificate.
     async fn wait_until_serving(&mut self, index: usize, write: bool) -> Result<(), BenchError> {
-        let (deadline, member) = (Deadline::after(TIMEOUT), &mut self.cluster.members[index]);
-        while !serves(&member.client_url(), &self.access, write).await {
-            member.process().check_running()?;
-            let paused = deadline.pause_async("a successful request").await;
-            paused.map_err(|error| error.with(member.log_tail()))?;
-        }
-        Ok(())
+        let member = &mut self.cluster.members[index];
+        let url = member.client_url();
+        wait_until_serving(member.process(), &url, &self.access, write).await
     }
+}
+
+/// Polls with gRPC requests instead of `/health`, because the first request is what a restart is measured by, and
+/// because the server may require a client certificate.
+pub(crate) async fn wait_until_serving(
+    server: &mut Process,
+    url: &str,
+    access: &AccessOptions,
+    write: bool,
+) -> Result<(), BenchError> {
+    let deadline = Deadline::after(TIMEOUT);
+    while !serves(url, access, write).await {
+        server.check_running()?;
+        deadline.pause_async("a successful request").await.map_err(|error| error.with(server.log_tail()))?;
+    }
+    Ok(())
 }
 
 async fn serves(endpoint: &str, access: &AccessOptions, write: bool) -> bool {

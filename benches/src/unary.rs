@@ -185,8 +185,12 @@ impl UnaryClient {
     /// # Errors
     /// The server returns an error, or the connection has closed.
     pub async fn call(&self, path: &'static str, request: &impl Message) -> Response {
+        self.call_framed(path, grpc_message(request)).await
+    }
+
+    /// Like [`Self::call`], for a message that has its gRPC prefix.
+    pub(crate) async fn call_framed(&self, path: &'static str, body: Vec<u8>) -> Response {
         let (responder, response) = oneshot::channel();
-        let body = grpc_message(request);
         lock(&self.0.0).send(path, body, PendingCall { message: Vec::new(), responder, subscriber: None })?;
         response.await.unwrap_or_else(|_| Err(Status::unavailable("the connection has closed")))
     }
@@ -216,10 +220,20 @@ impl UnaryClient {
         request: &impl Message,
         handle: impl FnMut(Bytes) + Send + 'static,
     ) -> Result<oneshot::Receiver<Response>, Status> {
+        self.subscribe_framed(path, grpc_message(request), handle)
+    }
+
+    /// Like [`Self::subscribe`], for any number of messages that have their gRPC prefixes.
+    pub(crate) fn subscribe_framed(
+        &self,
+        path: &'static str,
+        body: Vec<u8>,
+        handle: impl FnMut(Bytes) + Send + 'static,
+    ) -> Result<oneshot::Receiver<Response>, Status> {
         let (responder, ended) = oneshot::channel();
         let subscriber = Some(Subscriber { handle: Box::new(handle), taken: 0 });
         let call = PendingCall { message: Vec::new(), responder, subscriber };
-        lock(&self.0.0).send(path, grpc_message(request), call)?;
+        lock(&self.0.0).send(path, body, call)?;
         Ok(ended)
     }
 }

@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::{Write, read_recording};
 use crate::connection::{Access, Connections, RANGE};
-use crate::disk::disk_bytes;
+use crate::disk::synced_disk_bytes;
 use crate::error::BenchError;
 use crate::security::Security;
 use crate::testbed::Testbed;
@@ -56,18 +56,14 @@ impl Replay {
         let urls = testbed.cluster.client_urls();
         let members = Connections::<UnaryClient>::open(&urls, urls.len(), &Access::default()).await?;
         let (mut figures, count) = (Figures::default(), writes.len() as f64);
-        let synced_disk_bytes = || {
-            rustix::fs::sync();
-            disk_bytes(&parent)
-        };
 
         testbed.settle().await?;
-        let (disk_before, peers_before) = (synced_disk_bytes(), peer_bytes(&urls).await?);
+        let (disk_before, peers_before) = (synced_disk_bytes(&parent), peer_bytes(&urls).await?);
         let cpu = cpu_us(&testbed, in_parallel(&members, &writes, write)).await?;
         figures.add("CPU per write", format!("{:.1} us", cpu / count));
         let in_use = http::metric(&urls[0], "etcd_mvcc_db_total_size_in_use_in_bytes")?;
         figures.add("database in use", format!("{:.2} MB", in_use / 1e6));
-        if let Some((before, after)) = disk_before.zip(synced_disk_bytes()) {
+        if let Some((before, after)) = disk_before.zip(synced_disk_bytes(&parent)) {
             figures.add("disk per write", format!("{:.0} B", (after - before) as f64 / count));
         }
         figures.add("peers per write", format!("{:.0} B", (peer_bytes(&urls).await? - peers_before) / count));

@@ -51,6 +51,26 @@ impl std::fmt::Display for Bound {
     }
 }
 
+/// A cost that the features' loads have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cost {
+    Cpu,
+    Memory,
+    Bytes,
+}
+
+impl Cost {
+    pub(super) const ALL: [Self; 3] = [Self::Cpu, Self::Memory, Self::Bytes];
+
+    pub(super) fn unit(self) -> &'static str {
+        match self {
+            Self::Cpu => "CPU us/op",
+            Self::Memory => "peak MiB",
+            Self::Bytes => "disk B/op",
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Figure {
     /// Includes the unit, and is unique within a row.
@@ -59,12 +79,20 @@ pub(crate) struct Figure {
     pub(crate) must: Bound,
     pub(crate) aim: Bound,
     higher_is_better: bool,
+    pub(super) cost: Option<Cost>,
 }
 
 impl Figure {
     /// Creates a figure without bounds, in which the etcd with the lowest value is the best.
     pub(crate) fn new(name: impl Into<Cow<'static, str>>, value: f64) -> Self {
-        Self { name: name.into(), value, must: Bound::Free, aim: Bound::Free, higher_is_better: false }
+        Self {
+            name: name.into(),
+            value,
+            must: Bound::Free,
+            aim: Bound::Free,
+            higher_is_better: false,
+            cost: None,
+        }
     }
 
     /// Like [`Self::new`], but the highest value is the best.
@@ -72,10 +100,20 @@ impl Figure {
         Self { higher_is_better: true, ..Self::new(name, value) }
     }
 
+    /// Creates a load's figure for the table of costs, with the bounds that hold for all loads.
+    pub(crate) fn cost(load: &str, cost: Cost, value: f64) -> Self {
+        let (must, aim) = match cost {
+            Cost::Cpu => (Bound::AtMost(1.0), Bound::AtMost(0.5)),
+            Cost::Memory => (Bound::Free, Bound::AtMost(0.5)),
+            Cost::Bytes => (Bound::AtMost(1.2), Bound::Free),
+        };
+        Self { must, aim, cost: Some(cost), ..Self::new(format!("{load}: {}", cost.unit()), value) }
+    }
+
     /// Creates a figure of a constant list, which gets its value from [`Self::with`].
     pub(crate) const fn declare(name: &'static str, must: Bound, aim: Bound) -> Self {
         let higher_is_better = matches!(aim, Bound::AtLeast(_) | Bound::Above(_));
-        Self { name: Cow::Borrowed(name), value: f64::NAN, must, aim, higher_is_better }
+        Self { name: Cow::Borrowed(name), value: f64::NAN, must, aim, higher_is_better, cost: None }
     }
 
     pub(crate) fn with(&self, value: f64) -> Self {

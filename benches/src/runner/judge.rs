@@ -11,10 +11,12 @@ pub(super) struct Line<'a> {
     pub(super) row: &'a str,
     pub(super) figure: &'a Figure,
     pub(super) values: Vec<Vec<f64>>,
+    /// The number of servers at the start that are baselines.
+    pub(super) baselines: usize,
 }
 
 /// Returns a line for each figure of the runs, with the lines of each row together.
-pub(super) fn lines(runs: &[Run], servers: usize) -> Vec<Line<'_>> {
+pub(super) fn lines(runs: &[Run], servers: usize, baselines: usize) -> Vec<Line<'_>> {
     let mut lines: Vec<Line<'_>> = Vec::new();
     for run in runs {
         let (Some(server), Ok(figures)) = (run.server, &run.figures) else { continue };
@@ -22,7 +24,7 @@ pub(super) fn lines(runs: &[Run], servers: usize) -> Vec<Line<'_>> {
             let known = lines.iter().position(|line| line.row == run.row && line.figure.name == figure.name);
             let index = known.unwrap_or(lines.len());
             if known.is_none() {
-                lines.push(Line { row: &run.row, figure, values: vec![Vec::new(); servers] });
+                lines.push(Line { row: &run.row, figure, values: vec![Vec::new(); servers], baselines });
             }
             lines[index].values[server].push(figure.value);
         }
@@ -44,7 +46,16 @@ impl Line<'_> {
     pub(super) fn compared(&self) -> (Option<f64>, Option<f64>) {
         let mut summaries = self.values.iter().map(|rounds| self.summary(rounds));
         let cairn = summaries.next_back().flatten();
-        (self.figure.best_of(summaries.flatten()), cairn)
+        (self.figure.best_of(summaries.take(self.baselines).flatten()), cairn)
+    }
+
+    /// Returns the ratio of a server's summary to that of the best etcd.
+    pub(super) fn ratio_of(&self, server: usize) -> Option<f64> {
+        Some(self.summary(&self.values[server])? / self.compared().0.filter(|baseline| *baseline != 0.0)?)
+    }
+
+    pub(super) fn ratio(&self) -> Option<f64> {
+        self.ratio_of(self.values.len() - 1)
     }
 
     pub(super) fn holds(&self, bound: Bound) -> bool {
@@ -71,7 +82,8 @@ mod tests {
     use super::*;
 
     fn line<'a>(figure: &'a Figure, values: &[&[f64]]) -> Line<'a> {
-        Line { row: "put", figure, values: values.iter().map(|rounds| rounds.to_vec()).collect() }
+        let baselines = values.len() - 1;
+        Line { row: "put", figure, values: values.iter().map(|rounds| rounds.to_vec()).collect(), baselines }
     }
 
     const COST: &Figure = &Figure::declare("cost", Bound::AtMost(0.5), Bound::AtMost(0.2));

@@ -1,13 +1,14 @@
-//! The runner behind `compare` and `table`: it runs rows on etcd and on Cairn in turn, and checks their figures.
+//! The runner behind `table`: it runs rows on etcd and on Cairn in turn, and checks their figures.
 //!
 //! In each round, every row runs each etcd and then Cairn, so that a slowdown of the machine affects all. The disk's
 //! sync time is recorded too, because results from a disk that ignores syncs are meaningless.
 //!
-//! `judge` checks the bounds, `outcome` prints the table, and `results` writes the files.
+//! `judge` checks the bounds, `outcome` and `costs` print the tables, and `results` writes the files.
 //!
 //! Invariant: a failed run loses only its own figures.
 
 mod background;
+mod costs;
 mod figure;
 mod judge;
 mod outcome;
@@ -20,7 +21,7 @@ use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use self::background::{BackgroundCpu, SHARE_MAX};
-pub(crate) use self::figure::{Bound, Figure};
+pub(crate) use self::figure::{Bound, Cost, Figure};
 pub use self::outcome::Outcome;
 use self::outcome::Run;
 pub(crate) use self::results::Plot;
@@ -39,6 +40,8 @@ pub(crate) struct Schedule<'a> {
     pub(crate) machine: Machine,
     /// Cairn is the last.
     pub(crate) servers: &'a [Server],
+    /// The number of servers at the start that are baselines.
+    pub(crate) baselines: usize,
     pub(crate) jobs: Vec<Job<'a>>,
     /// Measured after the first round.
     pub(crate) plot: Option<Measurement<'a, Plot>>,
@@ -57,10 +60,8 @@ pub(crate) struct Job<'a> {
     /// A description of the workload.
     pub(crate) work: String,
     pub(crate) runs_etcd: bool,
-    /// Whether the row runs in the first round only.
-    pub(crate) once: bool,
-    /// Whether the row takes so long that a budget allows no repetition of it in the first round.
-    pub(crate) long: bool,
+    /// Whether the row takes so long that it runs in the first round only, and that a budget allows no repetition of it.
+    pub(crate) is_long: bool,
     /// A run that takes longer is considered hung.
     pub(crate) timeout: Duration,
     pub(crate) measure: Box<dyn Fn(&'a Server) -> Measurement<'a, Vec<Figure>> + 'a>,
@@ -76,7 +77,7 @@ pub(crate) async fn run(mut schedule: Schedule<'_>, progress: impl Fn(&str)) -> 
     for round in 1..=schedule.rounds {
         let sync = machine::sync_time(schedule.dir).map_err(BenchError::io("measuring the disk"))?;
         runner.outcome.sync_us.push(sync);
-        for job in schedule.jobs.iter().filter(|job| round == 1 || !job.once) {
+        for job in schedule.jobs.iter().filter(|job| round == 1 || !job.is_long) {
             if !runner.fits(durations.get(&job.row).copied().unwrap_or_default()) {
                 runner.log(&format!("round {round}, {}: skipped, over budget", job.row));
                 continue;
@@ -146,7 +147,7 @@ impl<'a, P: Fn(&str)> Runner<'_, 'a, P> {
     /// Repetitions may use a fifth of the budget, so that enough rounds remain for a median.
     fn may_repeat(&self, job: &Job<'_>, run: &Run) -> bool {
         self.schedule.budget.is_none_or(|budget| {
-            self.repeating + run.took <= budget / 5 && self.fits(run.took) && !(run.round == 1 && job.long)
+            self.repeating + run.took <= budget / 5 && self.fits(run.took) && !job.is_long
         })
     }
 

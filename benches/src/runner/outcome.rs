@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use super::judge::{self, Line};
-use super::{Bound, Figure, Plot, SHARE_MAX, Schedule, Server};
+use super::{Bound, Figure, Plot, SHARE_MAX, Schedule, Server, costs};
 use crate::machine::Machine;
 use crate::report::plain_table;
 
@@ -16,6 +16,7 @@ pub struct Outcome {
     pub(super) machine: Machine,
     /// The names of the servers. Cairn is the last.
     pub(super) servers: Vec<String>,
+    baselines: usize,
     /// The name and the description of each row.
     pub(super) rows: Vec<(String, String)>,
     /// The median time of a 4 KiB write and its fdatasync before each round, in microseconds.
@@ -52,6 +53,7 @@ impl Outcome {
             setting: format!("--rounds {} {}", schedule.rounds, schedule.setting),
             machine: schedule.machine.clone(),
             servers: schedule.servers.iter().map(Server::name).collect(),
+            baselines: schedule.baselines,
             rows: schedule.jobs.iter().map(|job| (job.row.clone(), job.work.clone())).collect(),
             ..Self::default()
         }
@@ -70,22 +72,22 @@ impl Outcome {
     /// Renders the outcome as text. `plot-table` reads the columns up to `ratio`.
     pub fn table(&self) -> String {
         let lines = self.lines();
-        let mut header = vec!["row", "figure"];
-        header.extend(self.servers.iter().map(String::as_str));
-        header.extend(["ratio", "must", "aim", "verdict", "runs", "busy"]);
-        let mut table = plain_table(&header);
-        for row in lines.chunk_by(|line, next| line.row == next.row) {
-            table.add_row(cells(&row[0]).into_iter().chain(self.run_counts(row[0].row)));
-            table.add_rows(row[1..].iter().map(cells));
+        let (costs, others): (Vec<_>, Vec<_>) = lines.iter().partition(|line| line.figure.cost.is_some());
+        let mut text = String::new();
+        if !others.is_empty() {
+            text += &self.figures(&others);
         }
-        let mut text = format!("{table}\n\n");
-        text.extend(self.rows.iter().map(|(row, work)| format!("{row:12} {work}\n")));
+        if !costs.is_empty() {
+            text += &costs::table(&costs, &self.servers);
+        }
+        text.extend(self.rows.iter().map(|(row, work)| format!("{row:17} {work}\n")));
         let held = |bound: fn(&Figure) -> Bound| {
             let bounded = || lines.iter().filter(|line| bound(line.figure) != Bound::Free);
             let held = bounded().filter(|line| line.holds(bound(line.figure)));
             format!("{} of {}", held.count(), bounded().count())
         };
         let (must, aim) = (held(|figure| figure.must), held(|figure| figure.aim));
+        let busy = self.runs.iter().filter(|run| run.is_disturbed()).count();
         let Self { setting, sync_us, repeated, .. } = self;
         let Machine { date, time, commit, processor, memory_gib, kernel, .. } = &self.machine;
         let _ = write!(
@@ -94,7 +96,7 @@ impl Outcome {
              {date} {time} UTC, commit {commit}; {processor}, {memory_gib} GiB, Linux {kernel}\n\
              a write of 4 KiB and its sync take {sync_us:?} us\n{setting}\n\
              medians (min-max); the ratio is to the best etcd; the clients share the cores\n\
-             busy: runs during which other processes used more than {SHARE_MAX} cores; \
+             busy: {busy} runs during which other processes used more than {SHARE_MAX} cores; \
              {repeated} more runs were repeated\n"
         );
         let outside_table = self.runs.iter().filter(|run| run.figures.is_err() || run.server.is_none());
@@ -102,8 +104,20 @@ impl Outcome {
         text
     }
 
+    fn figures(&self, lines: &[&Line<'_>]) -> String {
+        let mut header = vec!["row", "figure"];
+        header.extend(self.servers.iter().map(String::as_str));
+        header.extend(["ratio", "must", "aim", "verdict", "runs", "busy"]);
+        let mut table = plain_table(&header);
+        for row in lines.chunk_by(|line, next| line.row == next.row) {
+            table.add_row(cells(row[0]).into_iter().chain(self.run_counts(row[0].row)));
+            table.add_rows(row[1..].iter().copied().map(cells));
+        }
+        format!("{table}\n\n")
+    }
+
     pub(super) fn lines(&self) -> Vec<Line<'_>> {
-        judge::lines(&self.runs, self.servers.len())
+        judge::lines(&self.runs, self.servers.len(), self.baselines)
     }
 
     pub(super) fn server_of(&self, run: &Run) -> &str {
@@ -144,16 +158,13 @@ fn cells(line: &Line<'_>) -> Vec<String> {
             Some(value) => format!("{} ({}-{})", number(value), extreme(f64::min), extreme(f64::max)),
         }
     }));
-    let ratio = match line.compared() {
-        (Some(baseline), Some(cairn)) if baseline != 0.0 => format!("{:.3}", cairn / baseline),
-        _ => "-".to_owned(),
-    };
+    let ratio = line.ratio().map_or("-".to_owned(), |ratio| format!("{ratio:.3}"));
     cells.extend([ratio, must.to_string(), aim.to_string(), line.verdict().to_owned()]);
     cells
 }
 
 /// Formats a number with at least three digits.
-fn number(number: f64) -> String {
+pub(super) fn number(number: f64) -> String {
     match number {
         number if number < 10.0 => format!("{number:.2}"),
         number if number < 100.0 => format!("{number:.1}"),
@@ -164,11 +175,12 @@ fn number(number: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runner::results;
+    use crate::runner::{Cost, results};
 
     fn outcome(servers: &[&str], runs: Vec<Run>) -> Outcome {
         Outcome {
             servers: servers.iter().map(|name| (*name).to_owned()).collect(),
+            baselines: servers.len() - 1,
             runs,
             ..Outcome::default()
         }
@@ -216,6 +228,30 @@ mod tests {
         assert!(cells_with(&table, "| txn").contains(&"MISSED"), "{table}");
         assert!(table.contains("must: 1 of 2 hold"), "{table}");
         assert_eq!((outcome.failures(), outcome.failed_runs()), (2, 1));
+    }
+
+    #[test]
+    fn costs_are_listed_worst_first_and_the_last_release_is_no_baseline() {
+        let costs = |[get, put, bytes]: [f64; 3]| {
+            let figures = [("get", Cost::Cpu, get), ("put", Cost::Cpu, put), ("put", Cost::Bytes, bytes)];
+            Ok(figures.map(|(load, cost, value)| Figure::cost(load, cost, value)).into())
+        };
+        let values = [[100.0, 100.0, 1_000.0], [10.0, 150.0, 500.0], [20.0, 80.0, 1_500.0]];
+        let runs = values.into_iter().enumerate().map(|(server, values)| run("tls", server, costs(values)));
+        let outcome = Outcome { baselines: 1, ..outcome(&["etcd", "old", "new"], runs.collect()) };
+        let table = outcome.table();
+        assert!(table.find("tls/put") < table.find("tls/get"), "{table}");
+        let put = ["tls/put", "0.80", "100; 150; 80.0", "", "", "1.50", "1000; 500; 1500", "disk B/op"];
+        assert_eq!(cells_with(&table, "tls/put"), put);
+        assert!(
+            table.contains("CPU us/op, old: 1 up to 0.25, 0 up to 0.5, 0 up to 1, 0 up to 1.2, 1 above"),
+            "{table}"
+        );
+        assert!(
+            table.contains("CPU us/op, new: 1 up to 0.25, 0 up to 0.5, 1 up to 1, 0 up to 1.2, 0 above"),
+            "{table}"
+        );
+        assert_eq!(outcome.failures(), 1);
     }
 
     #[test]

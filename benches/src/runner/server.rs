@@ -12,7 +12,7 @@ pub(crate) struct Server {
 impl Server {
     pub(crate) fn new(binary: Binary) -> Self {
         let prefix = if binary.cairn { "Cairn Version: " } else { "etcd Version: " };
-        Self { version: version((&binary.path, prefix)), binary }
+        Self { version: version(&binary.path, prefix), binary }
     }
 
     pub(crate) fn name(&self) -> String {

@@ -95,7 +95,7 @@ impl Soak {
         }
         let creating = BenchError::io(format!("creating {}", self.results.display()));
         std::fs::create_dir_all(&self.results).map_err(creating)?;
-        let machine = Machine::inspect([&binary.path; 2], &binary.path);
+        let machine = Machine::inspect();
         let highest = match self.highest_rate {
             Some(rate) => rate,
             None => {

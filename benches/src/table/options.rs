@@ -1,46 +1,69 @@
-//! The flags of `table`, and the names of its rows.
+//! The flags of `table`.
 
 use std::fmt;
 use std::num::NonZero;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cairn_harness::programs;
-use clap::{Args, ValueEnum, value_parser};
+use clap::{Args, value_parser};
 
-use crate::error::BenchError;
-use crate::options::seconds;
+use crate::options::{minutes, seconds};
 
 /// The flags of `table`.
 #[derive(Args, Clone, Debug)]
 pub struct TableOptions {
-    /// Path of an etcd binary; can be repeated. The best of them is the baseline of each figure.
+    /// Path of an etcd binary, with etcdctl and etcdutl beside it; can be repeated. The best of them is the baseline of each figure.
     #[arg(long)]
     pub etcd: Vec<PathBuf>,
+    /// Path of the etcd binary for the v2 rows; the v2 API exists up to etcd 3.5.
+    #[arg(long, default_value = "etcd")]
+    pub etcd_v2: PathBuf,
+    /// Path of the server of Cairn's last release, with cairnctl beside it. It is shown, and is no baseline.
+    #[arg(long)]
+    pub previous: Option<PathBuf>,
     /// Path of the `benchmark` tool of etcd 3.7 or newer.
     #[arg(long, default_value = "benchmark")]
     pub benchmark: PathBuf,
     /// Path of kube-apiserver.
     #[arg(long, default_value = "kube-apiserver")]
     pub kube_apiserver: PathBuf,
+    /// The rows to run. A name is a row, one load such as list/count, or a set: features, clients, saturation, slow or long.
+    #[arg(long, value_delimiter = ',', default_value = "features,clients")]
+    pub rows: Vec<String>,
     /// Number of rounds; each round runs all servers.
     #[arg(long, default_value = "3")]
     pub rounds: NonZero<usize>,
-    /// The rows to run.
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "cold,serial,kubernetes,benchmark")]
-    pub rows: Vec<Row>,
-    /// Directory for the results (text and JSON), which are updated after each run.
+    /// Time budget. A row or repetition is not started if its previous duration would exceed the budget. The
+    /// first round and the plot have priority.
+    #[arg(long, value_name = "MINUTES", value_parser = minutes)]
+    pub budget: Option<Duration>,
+    /// How often a run is repeated if other processes disturbed it.
+    #[arg(long, default_value_t = 0)]
+    pub repeats: usize,
+    /// Also measure latency against offered load and plot it.
+    #[arg(long)]
+    pub plot: bool,
+    /// Directory for the results (text, JSON and plot), which are updated after each run.
     #[arg(long)]
     pub results: Option<PathBuf>,
-    /// Parent of the data directories.
+    /// Parent of the data directories. Written bytes are those of its whole device.
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     pub dir: PathBuf,
-    /// Measured seconds of `kubernetes`, and of each load of `serial`.
-    #[arg(long, value_parser = seconds, default_value = "20")]
+    /// Size of the features' loads in percent: their keys, watchers, leases and operations.
+    #[arg(long, default_value_t = 100, value_parser = value_parser!(u64).range(1..=10_000))]
+    pub percent: u64,
+    /// Seconds of each load of the sets saturation, slow and long.
+    #[arg(long, value_parser = seconds, default_value = "5")]
     pub duration: Duration,
-    /// Seconds between the compactions of `kubernetes` and `join`. --duration should be a multiple.
-    #[arg(long, value_parser = seconds, default_value = "20")]
+    /// Measured seconds of `kubernetes`, which has one compaction in that time, and of each load of `serial`.
+    #[arg(long, value_parser = whole_seconds, default_value = "20")]
+    pub kubernetes_duration: Duration,
+    /// Seconds between the compactions of the steady load, which runs for three such intervals.
+    #[arg(long, value_parser = seconds, default_value = "30")]
     pub compaction_interval: Duration,
+    /// Number of keys in `million`. The sizes of the sets slow and long are proportional to it.
+    #[arg(long, default_value_t = 1_000_000)]
+    pub keys: u64,
     /// Number of nodes in `kubernetes`. There are three pods for two nodes.
     #[arg(long, default_value_t = 1_000, value_parser = value_parser!(u64).range(1..))]
     pub nodes: u64,
@@ -55,52 +78,20 @@ pub struct TableOptions {
     pub gigabytes: f64,
 }
 
-impl TableOptions {
-    /// Checks that the rows have their programs, so that a wrong path does not show only after minutes.
-    pub(super) fn check(&self) -> Result<(), BenchError> {
-        if self.duration.min(self.compaction_interval) < Duration::from_secs(1) {
-            return Err(BenchError::Options(
-                "--duration and --compaction-interval must be at least 1".to_owned(),
-            ));
-        }
-        for row in &self.rows {
-            if row.runs_etcd() && self.etcd.is_empty() {
-                return Err(BenchError::Options(format!("the row {row} needs --etcd")));
-            }
-            let program = match row {
-                Row::Serial | Row::Benchmark => &self.benchmark,
-                Row::Kubernetes => &self.kube_apiserver,
-                Row::Cold | Row::Join => continue,
-            };
-            programs::output(programs::command(program).arg("--help"))?;
-        }
-        Ok(())
-    }
+fn whole_seconds(text: &str) -> Result<Duration, std::num::ParseIntError> {
+    text.parse().map(|seconds: NonZero<u64>| Duration::from_secs(seconds.get()))
 }
 
-/// A workload of the table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Row {
-    /// Requests that miss all caches; requires root.
-    Cold,
-    /// Cairn alone: the event loop's share of the leader's CPU time.
-    Serial,
-    /// A real kube-apiserver.
-    Kubernetes,
-    /// etcd's own benchmark tool.
-    Benchmark,
-    /// Cairn alone, once: the p99 while a member joins.
-    Join,
-}
-
-impl Row {
-    pub(super) fn runs_etcd(self) -> bool {
-        matches!(self, Self::Cold | Self::Kubernetes | Self::Benchmark)
-    }
-}
-
-impl fmt::Display for Row {
+/// Lists the sizes and durations that a reader needs to interpret the figures.
+impl fmt::Display for TableOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.to_possible_value().expect("no row is hidden").get_name())
+        let Self { percent, duration, kubernetes_duration, compaction_interval, keys, .. } = self;
+        let Self { nodes, requests, cold_keys, gigabytes, .. } = self;
+        write!(
+            f,
+            "--percent {percent} --duration {duration:?} --kubernetes-duration {kubernetes_duration:?} \
+             --compaction-interval {compaction_interval:?} --keys {keys} --nodes {nodes} --requests {requests} \
+             --cold-keys {cold_keys} --gigabytes {gigabytes}"
+        )
     }
 }

@@ -1,15 +1,14 @@
 //! The rows that put bounds on the scenarios `cold` and `scale`.
 
-use clap::{Args, Command};
-
 use super::options::TableOptions;
 use crate::cold::Cold;
 use crate::error::BenchError;
+use crate::options::parse;
 use crate::runner::{Bound, Figure, Server};
 use crate::steady::{INTERVALS, Scale};
 
 pub(super) async fn cold(options: &TableOptions, server: &Server) -> Result<Vec<Figure>, BenchError> {
-    let scenario = Cold { keys: options.cold_keys, dir: Some(options.dir.clone()), ..defaults() };
+    let scenario = Cold { keys: options.cold_keys, dir: Some(options.dir.clone()), ..parse(&[]) };
     let mut figures = Vec::new();
     for (name, value) in scenario.round(&server.binary).await? {
         let (figure, rate) = (Figure::new(name.clone(), value), Figure::rate(name.clone(), value));
@@ -31,7 +30,7 @@ pub(super) async fn join(options: &TableOptions, server: &Server) -> Result<Vec<
         duration: INTERVALS * options.compaction_interval,
         compaction_interval: options.compaction_interval,
         dir: Some(options.dir.clone()),
-        ..defaults()
+        ..parse(&[])
     };
     let [without, with] = scenario.join_latencies(&server.binary).await?;
     Ok(vec![
@@ -39,10 +38,4 @@ pub(super) async fn join(options: &TableOptions, server: &Server) -> Result<Vec<
         Figure::new("p99 during the join, ms", with),
         Figure::new("p99: RATIO", with / without).bounded(Bound::Below, 2.0, 1.2),
     ])
-}
-
-fn defaults<T: Args>() -> T {
-    let command = T::augment_args(Command::new("scenario"));
-    let matches = command.get_matches_from(["scenario"]);
-    T::from_arg_matches(&matches).expect("a scenario has no required flag")
 }

@@ -31,7 +31,7 @@ pub(super) async fn measure(options: &TableOptions, server: &Server) -> Result<V
     let file = cluster.directory().join("profile.gz");
     // The first profile starts late, because the server must load its unwinding tables.
     Profile::fetch(&url, Duration::from_secs(1), &file).await?;
-    let time = Duration::from_secs(options.duration.as_secs());
+    let time = options.kubernetes_duration;
     let mut figures = Vec::new();
     for (load, must, aim) in [(Load::Put, 25.0, 15.0), (Load::Get, 10.0, 3.0)] {
         testbed.settle().await?;

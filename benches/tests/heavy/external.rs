@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use cairn_benches::cold::Cold;
-use cairn_benches::compare::Disk;
 use cairn_benches::scenario::{LatencyBound, Lists};
 use cairn_benches::steady::ArchivePoints;
+use cairn_benches::table::Disk;
 use cairn_harness::Binary;
 use cairn_harness::programs::etcd;
 
@@ -37,6 +37,14 @@ async fn concurrent_lists_complete_within_a_memory_limit() {
         alone: true,
     };
     println!("{}", scenario.run(&Binary::under_test().unwrap()).await.unwrap());
+}
+
+/// A load fails if an operation fails or an event is missing.
+#[tokio::test(flavor = "multi_thread")]
+async fn every_load_of_the_features_completes() {
+    let _machine = MACHINE.lock().await;
+    let table = compare_cairn("--rows features --percent 2").await;
+    assert!(table.contains("gateway/list") && table.contains("store-3k/ctl-snapshot-restore"), "{table}");
 }
 
 /// The row fails if the updates escape the delay.

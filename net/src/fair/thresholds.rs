@@ -1,7 +1,7 @@
 //! The thresholds that decide which thread runs a request, and when. `docs/internals/threads.md` describes the
 //! mechanisms.
 //!
-//! Each group names the row of `cairn-bench compare`, or the scenario, to run after a change.
+//! Each group names the row of `cairn-bench table`, or the scenario, to run after a change.
 
 use std::time::Duration;
 

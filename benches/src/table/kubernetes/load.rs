@@ -13,7 +13,6 @@ use tonic::Status;
 
 use super::api::{ApiServer, Client};
 use super::objects::{self, NAMESPACES, namespace_of};
-use crate::compare::check_measurements;
 use crate::drive::{Measurements, Plan, Worker, drive};
 use crate::error::BenchError;
 
@@ -109,7 +108,7 @@ impl<'a> Load<'a> {
             });
         }
         let runtime = Handle::current();
-        check_measurements(drive(senders, |_| &runtime, plan).await)
+        drive(senders, |_| &runtime, plan).await.checked()
     }
 }
 

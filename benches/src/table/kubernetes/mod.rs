@@ -8,7 +8,6 @@ mod api;
 mod load;
 mod objects;
 
-use std::path::Path;
 use std::time::Instant;
 
 use cairn_harness::Member;
@@ -17,33 +16,33 @@ use self::api::ApiServer;
 use self::load::Load;
 use super::MEMBERS;
 use super::options::TableOptions;
-use crate::disk::disk_bytes;
+use crate::disk::synced_disk_bytes;
 use crate::error::BenchError;
 use crate::log_syncs::LogSyncs;
 use crate::report::mebibytes;
 use crate::runner::{Bound, Figure, Server};
-use crate::security::Security;
+use crate::security::{KeyType, Security};
 use crate::testbed::Testbed;
 
 const KUBEADM_FLAGS: [&str; 2] = ["--snapshot-count=10000", "--watch-progress-notify-interval=5s"];
 
 pub(super) async fn measure(options: &TableOptions, server: &Server) -> Result<Vec<Figure>, BenchError> {
     let configure = |member: &mut Member| member.flags.extend(KUBEADM_FLAGS.map(str::to_owned));
-    let security = Security::ClientAndPeerCertificates;
+    let security = Security::ClientAndPeerCertificates(KeyType::Ecdsa);
     let testbed =
         Testbed::start_with(&server.binary.path, &options.dir, MEMBERS, security, configure).await?;
-    let api = ApiServer::start(&options.kube_apiserver, &testbed, options.compaction_interval).await?;
+    let api = ApiServer::start(&options.kube_apiserver, &testbed, options.kubernetes_duration).await?;
     let started = Instant::now();
     let mut load = Load::create(&api, options.nodes).await?;
     // The writes of the set-up must settle, and the API server's first interval ends without a compaction.
-    let first_interval = options.compaction_interval.saturating_sub(started.elapsed());
-    load.run(first_interval.max(options.duration / 6)).await?;
+    let first_interval = options.kubernetes_duration.saturating_sub(started.elapsed());
+    load.run(first_interval.max(options.kubernetes_duration / 6)).await?;
 
     let metrics_before = api.metrics().await?;
     let disk_before = synced_disk_bytes(&options.dir);
     let syncs_before = LogSyncs::read(&testbed).await?;
     let before = testbed.usage()?;
-    let measured = load.run(options.duration).await?;
+    let measured = load.run(options.kubernetes_duration).await?;
     let after = testbed.usage()?;
     let syncs_after = LogSyncs::read(&testbed).await?;
     let disk_after = synced_disk_bytes(&options.dir);
@@ -76,11 +75,6 @@ pub(super) async fn measure(options: &TableOptions, server: &Server) -> Result<V
         figures.push(Figure::new("MB written to the device", (after - before) as f64 / 1e6));
     }
     Ok(figures)
-}
-
-fn synced_disk_bytes(directory: &Path) -> Option<u64> {
-    rustix::fs::sync();
-    disk_bytes(directory)
 }
 
 /// Sums a series of the API server's updates over all resources. Only lines that contain `label` count.

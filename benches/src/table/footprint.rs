@@ -7,7 +7,7 @@ use cairn_core::rng::Rng;
 use tonic::Status;
 
 use super::disk::start_on_disks;
-use super::loads::{Sample, Target, check_measurements};
+use super::loads::{Sample, Target};
 use crate::connection::{Access, Connections};
 use crate::disk::Disk;
 use crate::drive::{Plan, Worker, drive};
@@ -24,7 +24,7 @@ const PUTTERS: usize = 100;
 
 /// Returns the bytes per update of each load and the MiB per idle hour, summed over the members, and the failed updates.
 pub(super) async fn device_bytes(target: Target<'_>) -> Result<Sample, BenchError> {
-    let (disks, testbed) = start_on_disks(target, target.parent).await?;
+    let (disks, testbed) = start_on_disks(target, target.parent()).await?;
     let interval = target.options.compaction_interval;
     let mut load = SteadyLoad::create(&testbed, target.options.keys as usize / 10, interval).await?;
     let written = || disks.iter().map(Disk::written_bytes).sum::<Result<u64, _>>();
@@ -58,7 +58,7 @@ async fn database_mib(target: Target<'_>, keys: Arc<[String]>) -> Result<f64, Be
     let members = Connections::open(&[testbed.endpoint()], 1, &Access::default()).await?;
     let putters = (0..PUTTERS).map(|_| Putter { member: members.of(0), keys: keys.clone() }).collect();
     let plan = Plan { total: Some(keys.len() as u64), duration: None, rate: None };
-    check_measurements(drive(putters, |client| members.runtime(client), plan).await)?;
+    drive(putters, |client| members.runtime(client), plan).await.checked()?;
     // The database size omits what the server has not flushed yet.
     testbed.settle().await?;
     Ok(mebibytes(database_bytes(&members.of(0)).await?))

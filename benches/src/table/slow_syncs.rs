@@ -41,7 +41,7 @@ pub(super) async fn latency(target: Target<'_>, delay_ms: u64) -> Result<Sample,
         (report.failures() + gets.errors.values().sum::<u64>()) as f64,
         LogSyncs::read(&cluster.testbed).await?.mean_ms_since(&before),
     ];
-    Ok(Sample { values, loads: vec![("update", columns(&report))] })
+    Ok(Sample::with_loads(values, vec![("update", columns(&report))]))
 }
 
 /// Searches for the highest rate.
@@ -68,7 +68,7 @@ impl SlowCluster {
     async fn start(target: Target<'_>) -> Result<Self, BenchError> {
         let mut disks = Vec::new();
         for _ in 0..2 * MEMBERS {
-            disks.push(SlowDisk::create(target.parent).await?);
+            disks.push(SlowDisk::create(target.parent()).await?);
         }
         let mut unused = disks.chunks(2);
         let place = |member: &mut Member| {
@@ -79,7 +79,7 @@ impl SlowCluster {
             member.wrapper = ["setpriv", "--pdeathsig", "KILL"].map(str::to_owned).into();
         };
         let testbed =
-            Testbed::start_with(target.binary, target.parent, MEMBERS, Security::Open, place).await?;
+            Testbed::start_with(target.binary(), target.parent(), MEMBERS, Security::Open, place).await?;
         Ok(Self { testbed, disks })
     }
 

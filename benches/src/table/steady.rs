@@ -30,14 +30,14 @@ pub(super) async fn full(target: Target<'_>) -> Result<Sample, BenchError> {
         values.push(median(&times));
     }
     values.push(sustained_rate(&mut load, target.options.duration).await?);
-    Ok(Sample { values, loads: vec![("update", columns(&run.report))] })
+    Ok(Sample::with_loads(values, vec![("update", columns(&run.report))]))
 }
 
 pub(super) async fn tenth(target: Target<'_>) -> Result<Sample, BenchError> {
     let testbed = target.start(3).await?;
     let (_, Run { report, .. }) = run(target, &testbed, target.options.keys as usize / 100).await?;
     let values = vec![cpu_us(&report), report.latency_us.p99 as f64];
-    Ok(Sample { values, loads: vec![("update", columns(&report))] })
+    Ok(Sample::with_loads(values, vec![("update", columns(&report))]))
 }
 
 /// Runs the load from the addition of a fourth member to its promotion.
@@ -55,7 +55,7 @@ pub(super) async fn join(target: Target<'_>) -> Result<Sample, BenchError> {
         load.run_during(RATE, add_member(&mut testbed.cluster)).await?;
     let p99 = report.latency_us.p99 as f64 / 1e3;
     let values = vec![p99, took.as_secs_f64(), mebibytes(database_bytes), report.failures() as f64];
-    Ok(Sample { values, loads: vec![("update", columns(&report))] })
+    Ok(Sample::with_loads(values, vec![("update", columns(&report))]))
 }
 
 /// Compares the time of a list in a small and a large store. Both servers run at once and their lists alternate,

@@ -1,19 +1,17 @@
-//! The rows that run a load. Each function starts a server, prepares its data, runs the load and selects the
-//! row's figures.
+//! The rows that saturate a server with one load of the generator, and what all rows share.
 
 use std::path::Path;
 use std::time::Duration;
 
 use serde::Serialize;
 
-use super::CompareOptions;
-use crate::disk::disk_bytes;
-use crate::drive::Measurements;
+use super::TableOptions;
+use crate::disk::synced_disk_bytes;
 use crate::error::BenchError;
 use crate::load;
-use crate::options::{Consistency, HttpCall, Kind, LoadOptions};
+use crate::options::{Consistency, Kind, LoadOptions};
 use crate::report::{Report, Summary, mebibytes};
-use crate::runner::Server;
+use crate::runner::{Figure, Measurement, Server};
 use crate::security::Security;
 use crate::testbed::Testbed;
 
@@ -29,7 +27,7 @@ pub(super) const LINEARIZABLE: Kind = Kind::Range { consistency: Consistency::L,
 const IDLE_TIME: Duration = Duration::from_secs(1);
 
 /// The quantities that are measured for every load.
-pub(super) const COLUMNS: [&str; 7] =
+const COLUMNS: [&str; 7] =
     ["ops/s", "p50 us", "p99 us", "p99.9 us", "server CPU us/op", "server RSS MiB", "disk B/op"];
 
 /// The values of [`COLUMNS`]. A value is `None` if it does not apply to the load.
@@ -38,34 +36,61 @@ pub(super) type Columns = [Option<f64>; COLUMNS.len()];
 /// The measurements of one run of one server.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sample {
-    /// The row's figures, in the order of the row's definition.
+    /// The values of the figures that the row declares, in their order.
     pub(super) values: Vec<f64>,
-    /// The loads that were run, by name.
-    pub(super) loads: Vec<(&'static str, Columns)>,
+    /// The figures that follow them.
+    pub(super) others: Vec<Figure>,
+}
+
+impl Sample {
+    /// Adds the columns of the loads that were run, under their names.
+    pub(super) fn with_loads(values: Vec<f64>, loads: Vec<(&str, Columns)>) -> Self {
+        let figures = |(load, columns): (&str, Columns)| {
+            let figure = move |(name, value): (&str, Option<f64>)| {
+                Some(Figure::new(format!("{load}: {name}"), value?))
+            };
+            Vec::from_iter(COLUMNS.into_iter().zip(columns).filter_map(figure))
+        };
+        Self { values, others: loads.into_iter().flat_map(figures).collect() }
+    }
+
+    /// Creates the sample of a row that declares no figures.
+    pub(super) fn of_figures(others: Vec<Figure>) -> Self {
+        Self { values: Vec::new(), others }
+    }
 }
 
 impl From<Vec<f64>> for Sample {
     fn from(values: Vec<f64>) -> Self {
-        Self { values, loads: Vec::new() }
+        Self { values, others: Vec::new() }
     }
 }
 
-/// A server under test and the directory for its data.
-#[derive(Clone, Copy, Debug)]
+/// A server under test, with the flags of the run.
+#[derive(Clone, Copy)]
 pub(super) struct Target<'a> {
-    pub(super) server: &'static str,
-    pub(super) binary: &'a Path,
-    pub(super) parent: &'a Path,
-    pub(super) options: &'a CompareOptions,
+    pub(super) server: &'a Server,
+    pub(super) options: &'a TableOptions,
 }
 
 impl<'a> Target<'a> {
-    pub(super) fn new(server: &'a Server, parent: &'a Path, options: &'a CompareOptions) -> Self {
-        Self { server: server.binary.label(), binary: &server.binary.path, parent, options }
+    pub(super) fn binary(&self) -> &'a Path {
+        &self.server.binary.path
+    }
+
+    /// Returns the binary of a cluster. An older etcd stands in for the v2 API.
+    pub(super) fn binary_for(&self, security: Security) -> &'a Path {
+        let is_replaced = security == Security::OpenWithV2 && !self.server.binary.cairn;
+        if is_replaced { &self.options.etcd_v2 } else { self.binary() }
+    }
+
+    /// Returns the parent of the data directories.
+    pub(super) fn parent(&self) -> &'a Path {
+        &self.options.dir
     }
 
     pub(super) async fn start(&self, members: usize) -> Result<Testbed, BenchError> {
-        Testbed::start(self.binary, self.parent, members, Security::Open).await
+        Testbed::start(self.binary(), self.parent(), members, Security::Open).await
     }
 
     /// Returns the options of a load on the first member with the configured duration.
@@ -108,9 +133,7 @@ impl<'a> Target<'a> {
     /// writes are included.
     async fn settled_disk_bytes(&self) -> Option<u64> {
         tokio::time::sleep(IDLE_TIME).await;
-        let sync = tokio::process::Command::new("sync").arg("-f").arg(self.parent).status().await;
-        sync.ok().filter(std::process::ExitStatus::success)?;
-        disk_bytes(self.parent)
+        synced_disk_bytes(self.parent())
     }
 
     /// Runs a short put load, so that the measurement excludes first-use costs of connections and files.
@@ -144,41 +167,55 @@ pub(super) fn check_report(report: Report) -> Result<Report, BenchError> {
     }
 }
 
-/// Like [`check_report`], for a load without a report.
-pub(crate) fn check_measurements(measured: Measurements) -> Result<Measurements, BenchError> {
-    match measured.errors.first_key_value() {
-        None => Ok(measured),
-        Some((text, count)) => Err(BenchError::Failed(format!("{count} operations failed: {text}"))),
-    }
-}
-
 pub(super) fn cpu_us(report: &Report) -> f64 {
     report.server.map_or(0.0, |used| used.cpu_us_per_op)
 }
 
-pub(super) async fn put(target: Target<'_>, members: usize) -> Result<Sample, BenchError> {
-    let testbed = target.start(members).await?;
-    let endpoints = vec![testbed.cluster.client_url(testbed.cluster.leader_async().await?.index)];
-    let load = LoadOptions { endpoints, ..target.load(&testbed, 100, 1000) };
-    target.warm_up(&load).await?;
-    let (report, columns) = target.measure(Kind::Put, &load).await?;
-    let values = vec![cpu_us(&report), report.throughput, report.latency_us.p99 as f64];
-    Ok(Sample { values, loads: vec![("put", columns)] })
+pub(super) fn rate(report: &Report) -> f64 {
+    report.throughput
 }
 
-pub(super) async fn put_alone(target: Target<'_>) -> Result<Sample, BenchError> {
-    let testbed = target.start(1).await?;
-    let load = target.load(&testbed, 1, 1);
-    target.warm_up(&load).await?;
-    let (report, columns) = target.measure(Kind::Put, &load).await?;
-    Ok(Sample { values: vec![report.throughput], loads: vec![("put", columns)] })
+/// One load on a new cluster. Its clients use the leader.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Load {
+    pub(super) kind: Kind,
+    pub(super) conns: usize,
+    pub(super) clients: usize,
+    pub(super) members: usize,
+    pub(super) security: Security,
+    pub(super) keys: u64,
+    /// Operations per second, or `None` for a closed loop.
+    pub(super) rate: Option<f64>,
 }
 
-pub(super) async fn get(target: Target<'_>) -> Result<Sample, BenchError> {
-    let testbed = target.start(1).await?;
-    let load = LoadOptions { keys: 100, ..target.load(&testbed, 100, 1000) };
-    let (report, columns) = target.measure(LINEARIZABLE, &load).await?;
-    Ok(Sample { values: vec![cpu_us(&report), report.throughput], loads: vec![("get", columns)] })
+impl Load {
+    pub(super) const fn new(kind: Kind, conns: usize, clients: usize) -> Self {
+        Self { kind, conns, clients, members: 1, security: Security::Open, keys: 10_000, rate: None }
+    }
+
+    /// Runs the load, and takes the row's values from its report.
+    pub(super) fn run<'a>(
+        self,
+        target: Target<'a>,
+        values: &'static [fn(&Report) -> f64],
+    ) -> Measurement<'a, Sample> {
+        Box::pin(async move {
+            let Self { kind, conns, clients, members, security, keys, rate } = self;
+            let testbed =
+                Testbed::start(target.binary_for(security), target.parent(), members, security).await?;
+            let leader = if members > 1 { testbed.cluster.leader_async().await?.index } else { 0 };
+            let endpoints = vec![testbed.cluster.client_url(leader)];
+            let load = LoadOptions { endpoints, keys, rate, ..target.load(&testbed, conns, clients) };
+            if matches!(kind, Kind::Put | Kind::Txn { .. } | Kind::Stm | Kind::Http(_)) {
+                target.warm_up(&load).await?;
+            }
+            let (report, columns) = target.measure(kind, &load).await?;
+            Ok(Sample::with_loads(
+                values.iter().map(|value| value(&report)).collect(),
+                vec![(kind.name(), columns)],
+            ))
+        })
+    }
 }
 
 pub(super) async fn after_puts(target: Target<'_>) -> Result<Sample, BenchError> {
@@ -190,80 +227,7 @@ pub(super) async fn after_puts(target: Target<'_>) -> Result<Sample, BenchError>
     let load = LoadOptions { conns: 10, clients: 100, ..load };
     let (txns, txn_columns) = target.measure(Kind::Txn { reads: 0, writes: 1 }, &load).await?;
     let loads = vec![("get", get_columns), ("txn", txn_columns)];
-    Ok(Sample { values: vec![gets.throughput, txns.throughput], loads })
-}
-
-pub(super) async fn range(target: Target<'_>) -> Result<Sample, BenchError> {
-    let testbed = target.start(1).await?;
-    let load = target.load(&testbed, 1, 1);
-    let kind = Kind::Range { consistency: Consistency::S, rows: 10_000 };
-    let (report, columns) = target.measure(kind, &load).await?;
-    Ok(Sample { values: vec![report.latency_us.p50 as f64], loads: vec![("range", columns)] })
-}
-
-pub(super) async fn txn(target: Target<'_>) -> Result<Sample, BenchError> {
-    let testbed = target.start(1).await?;
-    let load = target.load(&testbed, 10, 100);
-    target.warm_up(&load).await?;
-    let (report, columns) = target.measure(Kind::Txn { reads: 0, writes: 10 }, &load).await?;
-    Ok(Sample { values: vec![report.throughput], loads: vec![("txn", columns)] })
-}
-
-pub(super) async fn stm(target: Target<'_>) -> Result<Sample, BenchError> {
-    let testbed = target.start(1).await?;
-    let load = LoadOptions { keys: 1_000, ..target.load(&testbed, 10, 100) };
-    target.warm_up(&load).await?;
-    let (report, columns) = target.measure(Kind::Stm, &load).await?;
-    Ok(Sample { values: vec![report.throughput], loads: vec![("stm", columns)] })
-}
-
-/// Measures requests over HTTP/1.1. Each client has its own connection.
-pub(super) async fn http(target: Target<'_>, call: HttpCall) -> Result<Sample, BenchError> {
-    let v2 = matches!(call, HttpCall::V2Get | HttpCall::V2Set);
-    let (binary, security) = match target.server {
-        "etcd" if v2 => (target.options.etcd_v2.as_path(), Security::OpenWithV2),
-        _ if v2 => (target.binary, Security::OpenWithV2),
-        _ => (target.binary, Security::Open),
-    };
-    let testbed = Testbed::start(binary, target.parent, 1, security).await?;
-    let load = LoadOptions { keys: 100, ..target.load(&testbed, 2, 100) };
-    target.warm_up(&load).await?;
-    let (report, columns) = target.measure(Kind::Http(call), &load).await?;
-    Ok(Sample { values: vec![cpu_us(&report), report.throughput], loads: vec![("http", columns)] })
-}
-
-pub(super) async fn lease(target: Target<'_>) -> Result<Sample, BenchError> {
-    let testbed = target.start(1).await?;
-    let (report, columns) = target.measure(Kind::Lease { ttl: 60 }, &target.load(&testbed, 10, 100)).await?;
-    Ok(Sample { values: vec![cpu_us(&report)], loads: vec![("keepalive", columns)] })
-}
-
-pub(super) async fn watch(target: Target<'_>) -> Result<Sample, BenchError> {
-    let testbed = target.start(1).await?;
-    let load = LoadOptions { rate: Some(100.0), ..target.load(&testbed, 10, 10) };
-    let (report, columns) = target.measure(Kind::Watch { streams: 10, watchers: 10 }, &load).await?;
-    let p99 = report.watch_us.map_or(0.0, |watch| watch.p99 as f64);
-    Ok(Sample { values: vec![p99], loads: vec![("put to event", columns)] })
-}
-
-pub(super) async fn watch_many(target: Target<'_>) -> Result<Sample, BenchError> {
-    let testbed = target.start(1).await?;
-    let load = LoadOptions { keys: 1, rate: Some(1.0), ..target.load(&testbed, 10, 1) };
-    let (report, columns) = target.measure(Kind::Watch { streams: 10, watchers: 1_000 }, &load).await?;
-    let last = report.watch_us.map_or(0.0, |watch| watch.max as f64);
-    Ok(Sample { values: vec![last], loads: vec![("put to event", columns)] })
-}
-
-pub(super) async fn fan_out(target: Target<'_>) -> Result<Sample, BenchError> {
-    const WATCHERS: usize = 1_000;
-    let testbed = target.start(1).await?;
-    let load = target.load(&testbed, 10, 10);
-    let kind = Kind::Watch { streams: 10, watchers: WATCHERS / 10 };
-    let (report, columns) = target.measure(kind, &load).await?;
-    Ok(Sample {
-        values: vec![WATCHERS as f64 * 1e6 / cpu_us(&report)],
-        loads: vec![("put to event", columns)],
-    })
+    Ok(Sample::with_loads(vec![gets.throughput, txns.throughput], loads))
 }
 
 /// Latency at one offered rate of puts.

@@ -10,7 +10,7 @@ use cairn_client::proto::etcdserverpb::{DefragmentRequest, PutRequest};
 use cairn_harness::Process;
 use tonic::{Code, Status};
 
-use super::loads::{Sample, Target, check_measurements};
+use super::loads::{Sample, Target};
 use crate::connection::{Access, Connection, Connections, connect};
 use crate::drive::{Plan, Worker, drive_until};
 use crate::error::BenchError;
@@ -72,7 +72,7 @@ async fn measure<W: Future<Output = Result<(), Status>>>(
     let plan = Plan { total: None, duration, rate: Some(PUT_RATE) };
     let puts = drive_until(putters, |client| members.runtime(client), plan, repeated).await;
     result.map_err(BenchError::prepare("storage maintenance"))?;
-    let puts = check_measurements(puts)?;
+    let puts = puts.checked()?;
     Ok(vec![median(&times), puts.latency.value_at_quantile(0.99) as f64 / 1e3].into())
 }
 

@@ -17,7 +17,7 @@ pub(super) async fn start_on_disks(
 ) -> Result<(Vec<Disk>, Testbed), BenchError> {
     let mut disks = Vec::new();
     for _ in 0..3 {
-        disks.push(Disk::create(target.parent, backing).await?);
+        disks.push(Disk::create(target.parent(), backing).await?);
     }
     let mut unused = disks.iter();
     let place = |member: &mut Member| {
@@ -26,6 +26,6 @@ pub(super) async fn start_on_disks(
         member.wrapper = ["setpriv", "--pdeathsig", "KILL"].map(str::to_owned).into();
     };
     let testbed =
-        Testbed::start_with(target.binary, target.parent, disks.len(), Security::Open, place).await?;
+        Testbed::start_with(target.binary(), target.parent(), disks.len(), Security::Open, place).await?;
     Ok((disks, testbed))
 }

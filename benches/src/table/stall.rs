@@ -37,7 +37,7 @@ enum Fate {
 }
 
 pub(super) async fn stall(target: Target<'_>) -> Result<Sample, BenchError> {
-    let mut backing = Disk::create(target.parent, target.parent).await?;
+    let mut backing = Disk::create(target.parent(), target.parent()).await?;
     let (_disks, testbed) = start_on_disks(target, &backing.path).await?;
     let (cluster, interval) = (&testbed.cluster, target.options.compaction_interval);
     let keys = (target.options.keys as usize / 10).max(KEYS_MIN);

@@ -15,6 +15,7 @@ use cairn_client::proto::etcdserverpb::{
     TxnRequest, TxnResponse, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use cairn_client::proto::v3electionpb::{CampaignRequest, CampaignResponse, ResignRequest};
+use futures::future::try_join_all;
 use http::header::CONTENT_TYPE;
 use http_body_util::Full;
 use prost::Message;
@@ -193,18 +194,31 @@ struct Client {
     pause: Duration,
 }
 
-/// Performs `count` operations, and fails if one of them does.
-pub(super) async fn run(
-    scene: &Arc<Scene>,
-    op: &Op,
-    clients: usize,
-    count: u64,
-    pause: Duration,
-) -> Result<(), BenchError> {
-    // No two clients may share a session's lease.
-    let clients = if scene.leases.len() > 1 { clients.min(scene.leases.len()) } else { clients };
-    let mut workers = Vec::new();
-    for number in 0..clients as u64 {
+/// The clients of a load, with their connections and streams open.
+#[derive(Default)]
+pub(super) struct Clients(Vec<Client>);
+
+impl Clients {
+    pub(super) async fn open(
+        scene: &Arc<Scene>,
+        op: &Op,
+        clients: usize,
+        pause: Duration,
+    ) -> Result<Self, BenchError> {
+        // No two clients may share a session's lease.
+        let clients = if scene.leases.len() > 1 { clients.min(scene.leases.len()) } else { clients };
+        try_join_all((0..clients as u64).map(|number| Client::open(scene, op, number, pause))).await.map(Self)
+    }
+
+    /// Performs `count` operations, and fails if one of them does.
+    pub(super) async fn run(self, count: u64) -> Result<(), BenchError> {
+        let (runtime, plan) = (Handle::current(), Plan { total: Some(count), duration: None, rate: None });
+        drive(self.0, |_| &runtime, plan).await.checked().map(drop)
+    }
+}
+
+impl Client {
+    async fn open(scene: &Arc<Scene>, op: &Op, number: u64, pause: Duration) -> Result<Self, BenchError> {
         let stream = || connect(scene.endpoint(number), &scene.access);
         let session = match op.clone() {
             Op::Calls(calls) => Session::Calls(calls),
@@ -224,10 +238,8 @@ pub(super) async fn run(
             Op::Campaign => Session::Campaign,
             Op::Snapshot => Session::Snapshot(stream().await?),
         };
-        workers.push(Client { scene: scene.clone(), number, session, pause });
+        Ok(Self { scene: scene.clone(), number, session, pause })
     }
-    let (runtime, plan) = (Handle::current(), Plan { total: Some(count), duration: None, rate: None });
-    drive(workers, |_| &runtime, plan).await.checked().map(drop)
 }
 
 fn watch_key(key: Bytes) -> WatchCreateRequest {

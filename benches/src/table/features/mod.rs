@@ -16,7 +16,7 @@ mod watchers;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::client::Op;
+use self::client::{Clients, Op};
 use self::meter::{Meter, Used};
 pub(super) use self::rows::groups;
 use self::scene::{Scene, Step};
@@ -117,20 +117,22 @@ impl Load {
         target: Target<'_>,
     ) -> Result<(Used, u64), BenchError> {
         scene.prepare(&self.before).await?;
-        let count = scene.scaled(self.count);
+        let (count, mut scene) = (scene.scaled(self.count), Arc::new(scene));
+        let clients = match &self.work {
+            Work::Clients { op, clients, pause } => Clients::open(&scene, op, *clients, *pause).await?,
+            _ => Clients::default(),
+        };
         let device = self.writes.then_some(target.options.dir.as_path());
         let has_written = !self.before.is_empty() || self.writes;
         let mut meter = Meter::start(running.measured(), device, has_written).await?;
         if scene.tally.borrow().events > 0 {
             return Err(BenchError::Failed("events arrived before the measurement".to_owned()));
         }
-        if let Work::Step(step) = &self.work {
-            scene.perform(step).await?;
-        }
-        let scene = Arc::new(scene);
         match &self.work {
-            Work::Clients { op, clients, pause } => client::run(&scene, op, *clients, count, *pause).await?,
-            Work::Step(_) => {}
+            Work::Clients { .. } => clients.run(count).await?,
+            Work::Step(step) => {
+                Arc::get_mut(&mut scene).expect("a step has no clients").perform(step).await?
+            }
             Work::Idle => tokio::time::sleep(Duration::from_secs(count)).await,
             Work::Tool { name, arguments } => {
                 for number in 0..count {

@@ -68,7 +68,7 @@ enum Tail {
     Hidden,
     /// Another segment, as the end marker at this place shows.
     Rotated(Place),
-    /// The end of the file, at once or inside the next batch.
+    /// The end of the file or an unreadable block, at once or inside the next batch.
     Cut,
 }
 
@@ -230,9 +230,9 @@ impl Remains {
             }
         }
         self.add_loose_entries(segment, loose_from..segment.bytes.len());
-        match end {
-            Some(end) if longest.max(end + SECTOR as usize) > segment.bytes.len() => Tail::Cut,
-            Some(end) if segment.unreadable_end <= end => Tail::Visible,
+        match end.map(|end| (longest.max(end + SECTOR as usize), segment.readable_from(end))) {
+            Some((next_end, readable_end)) if next_end > readable_end => Tail::Cut,
+            Some((_, readable_end)) if readable_end == segment.bytes.len() => Tail::Visible,
             _ => marker.map_or(Tail::Hidden, Tail::Rotated),
         }
     }
@@ -314,8 +314,8 @@ struct Segment {
     seq: u64,
     first_index: Index,
     bytes: Bytes,
-    /// The end of the last unreadable block.
-    unreadable_end: usize,
+    /// The offsets of the unreadable blocks, in order.
+    unreadable: Vec<usize>,
     header: Option<(SegmentHeader, u32)>,
 }
 
@@ -326,7 +326,7 @@ impl Segment {
             parse_segment_name(name).filter(|(seq, _)| *seq <= NUMBER_MAX).ok_or_else(invalid)?;
         let file = disk.open(name).map_err(WalError::io(name, "open"))?;
         let mut bytes = vec![0; file.len().map_err(WalError::io(name, "measure"))? as usize];
-        let mut unreadable_end = 0;
+        let mut unreadable = Vec::new();
         let read = |offset: usize, out: &mut [u8]| {
             read_up_to(&file, offset as u64, out.len())
                 .map(|found| out[..found.len()].copy_from_slice(&found))
@@ -337,7 +337,7 @@ impl Segment {
                     (offset..).step_by(BLOCK as usize).zip(chunk.chunks_mut(BLOCK as usize))
                 {
                     if read(offset, block).is_err() {
-                        unreadable_end = offset + block.len();
+                        unreadable.push(offset);
                     }
                 }
             }
@@ -346,7 +346,13 @@ impl Segment {
             bytes.chunks(SECTOR as usize).take(2).filter_map(|copy| SegmentHeader::decode(copy).ok());
         let header =
             copies.find(|(header, _)| header.seq == seq && header.log_start.index <= Index(NUMBER_MAX));
-        Ok(Self { seq, first_index, bytes: bytes.into(), unreadable_end, header })
+        Ok(Self { seq, first_index, bytes: bytes.into(), unreadable, header })
+    }
+
+    /// Returns the offset up to which the file can be read from `start` on.
+    fn readable_from(&self, start: usize) -> usize {
+        let block = self.unreadable.iter().find(|block| **block + BLOCK as usize > start);
+        block.copied().unwrap_or(self.bytes.len())
     }
 
     /// Returns the intact heads of this segment's batches, by number, with the byte range of each batch.

@@ -130,9 +130,10 @@ impl Repair {
         } else if let Some(&index) = self.missing.keys().next().filter(|_| has_source) {
             actions.extend(self.request_state(index, now));
         } else if self.empty_replies >= peers.ids().len() + REPEATED_REPLIES_MIN && self.take_report(now) {
-            actions.extend(
-                self.missing().next().cloned().map(NodeEvent::LogEntryUnavailable).map(Action::Report),
-            );
+            // The next election settles an entry that a quorum lacks, so the operator has nothing to do.
+            let awaits_election = std::mem::take(&mut self.lacking).len() >= quorum(voters.len());
+            let unavailable = self.missing().next().filter(|_| !awaits_election).cloned();
+            actions.extend(unavailable.map(NodeEvent::LogEntryUnavailable).map(Action::Report));
         }
         let events =
             discarded.into_iter().map(|EntryId { index, term }| NodeEvent::LogEntryDiscarded { index, term });
@@ -154,7 +155,13 @@ impl Repair {
     /// Counts a voter that lacks a missing entry. Discards and returns the entry once a quorum lacks it.
     fn count_absence(&mut self, index: Index, voter: MemberId, term: Term, voters: usize) -> Option<EntryId> {
         let (id, hard_state) = (self.missing.get(&index)?.id, self.recovered.hard_state);
-        if index <= hard_state.commit || term <= hard_state.term {
+        if index <= hard_state.commit {
+            return None;
+        }
+        if self.missing.keys().next() == Some(&index) {
+            self.lacking.insert(voter);
+        }
+        if term <= hard_state.term {
             return None;
         }
         let absent = self.absent.entry(index).or_default();

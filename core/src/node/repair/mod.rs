@@ -68,6 +68,8 @@ pub(crate) struct Repair {
     had_damaged_entries: bool,
     /// For each missing index, the voters in a later term that lack the entry.
     absent: BTreeMap<Index, BTreeSet<MemberId>>,
+    /// The voters in any term that have lacked the first missing entry since a report was last due, if it is uncommitted.
+    lacking: BTreeSet<MemberId>,
     /// Whether the log file still contains discarded entries.
     truncation_due: bool,
     entries: usize,
@@ -96,6 +98,7 @@ impl Repair {
             missing: BTreeMap::new(),
             had_damaged_entries: !recovered.damaged.is_empty(),
             absent: BTreeMap::new(),
+            lacking: BTreeSet::new(),
             truncation_due: false,
             entries: 0,
             bytes: 0,

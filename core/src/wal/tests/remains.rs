@@ -243,6 +243,24 @@ fn after_a_power_loss_only_a_closed_log_knows_how_much_of_its_end_is_lost() {
     }
 }
 
+/// Simulator seed 442582: the record was one batch behind, and that batch was unreadable.
+#[test]
+fn after_a_power_loss_an_unreadable_last_batch_may_have_been_acknowledged() {
+    let disk = MemDisk::new();
+    let mut wal = write(&disk, OPTIONS, &[hard_state(1, 7, 0), entries(1, 1..=1, 10)]);
+    let outdated = disk.bytes(END_FILE).unwrap();
+    wal.append(&entries(1, 2..=2, 9000)).unwrap();
+    disk.crash(&mut Rng::new(0));
+    disk.damage(END_FILE, |bytes| bytes.clone_from(&outdated));
+    // The batch takes the blocks 3 to 5.
+    let last = LogEnd::At(LogStart { index: Index(2), term: Term(1) });
+    for (block, expected) in [(3, LogEnd::InTerm), (5, LogEnd::InTerm), (6, LogEnd::InTerm), (8, last)] {
+        let copy = disk.duplicate();
+        copy.make_unreadable(&segment_name(1, Index(1)), block * BLOCK..(block + 1) * BLOCK);
+        assert_eq!(Remains::read(&copy).unwrap().end, expected, "block {block}");
+    }
+}
+
 #[test]
 fn a_file_that_is_cut_short_is_damage_whatever_its_end_record_says() {
     let disk = MemDisk::new();

@@ -50,6 +50,7 @@ pub async fn table(
     progress: impl Fn(&str),
 ) -> Result<Outcome, BenchError> {
     let (groups, rows) = select(options)?;
+    groups.iter().try_for_each(|group| group.check(options))?;
     let paths = options.etcd.iter().chain(&options.previous).chain([&cairn.path]);
     let servers =
         paths.map(|path| Binary::at(path.clone()).map(Server::new)).collect::<Result<Vec<_>, _>>()?;

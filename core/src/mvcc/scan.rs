@@ -9,6 +9,9 @@ use crate::backend::Table;
 use crate::error::Fatal;
 use crate::types::{KeyValueRef, Revision};
 
+/// The checksum takes rows in chunks of this size, because it is several times slower on a few bytes.
+const HASH_CHUNK_BYTES: usize = 16 << 10;
+
 /// One stored change: the key after a put, or only the key for a deletion.
 #[cfg(test)]
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,25 +96,42 @@ impl StoreView {
     /// # Errors
     /// The backend could not be read.
     pub fn hash(&self) -> Result<u32, Fatal> {
-        let mut hash = crc32fast::Hasher::new();
-        for row in self.rows(None) {
-            let (table, key, value) = row?;
-            if table == Table::Meta && key != META_REVISION && key != META_COMPACT_REVISION {
-                continue;
-            }
-            hash.update(&[table as u8]);
-            hash.update(&(key.len() as u64).to_be_bytes());
-            hash.update(&key);
+        let (mut hash, mut pending) = (crc32fast::Hasher::new(), Vec::new());
+        let mut add = |table: Table, key: &[u8], row: &[u8]| {
+            pending.push(table as u8);
+            pending.extend_from_slice(&(key.len() as u64).to_be_bytes());
+            pending.extend_from_slice(key);
             match table {
                 Table::Leases => {}
-                Table::History if table.is_compact_row(&value) => {
-                    let Record { key, value, meta } = Record::decode(&key, &value)?;
-                    hash.update(&Record::encode(&key, &value, &meta));
+                Table::History if table.is_compact_row(row) => {
+                    let record = RecordRef::decode(key, row)?;
+                    pending.extend_from_slice(&Record::encode(
+                        record.key,
+                        &record.value.plain(key)?,
+                        &record.meta,
+                    ));
                 }
-                Table::Index => hash.update(&IndexRow::decode(&key, &value)?.encode(false)),
-                _ => hash.update(&value),
+                Table::Index => pending.extend_from_slice(&IndexRow::decode(key, row)?.encode(false)),
+                _ => pending.extend_from_slice(row),
+            }
+            if pending.len() >= HASH_CHUNK_BYTES {
+                hash.update(&pending);
+                pending.clear();
+            }
+            Ok(ControlFlow::Continue(()))
+        };
+        for table in Table::ALL {
+            if table == Table::Meta {
+                for (key, number) in
+                    [(META_COMPACT_REVISION, self.compact_revision), (META_REVISION, self.revision)]
+                {
+                    let _ = add(table, key, &number.to_be_bytes())?;
+                }
+            } else {
+                self.rows.scan(table, Bound::Unbounded, Bound::Unbounded, |key, row| add(table, key, row))?;
             }
         }
+        hash.update(&pending);
         Ok(hash.finalize())
     }
 }

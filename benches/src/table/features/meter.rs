@@ -125,7 +125,7 @@ fn take_peak(processes: &[u32]) -> Result<u64, BenchError> {
     sum.map_err(BenchError::io("reading a server's memory"))
 }
 
-fn written(directory: &Path) -> Result<u64, BenchError> {
+pub(super) fn written(directory: &Path) -> Result<u64, BenchError> {
     let missing = || BenchError::Options(format!("--dir {} is not on a block device", directory.display()));
     synced_disk_bytes(directory).ok_or_else(missing)
 }

@@ -21,6 +21,7 @@ use self::meter::{Meter, Used};
 pub(super) use self::rows::groups;
 use self::scene::{Scene, Step};
 use self::setup::{Running, Setup};
+use super::TableOptions;
 use super::loads::Target;
 use crate::error::BenchError;
 use crate::report::mebibytes;
@@ -85,12 +86,22 @@ impl Group {
         !self.loads.is_empty()
     }
 
+    /// Fails if the loads lack something that they would miss only after minutes.
+    pub(super) fn check(&self, options: &TableOptions) -> Result<(), BenchError> {
+        self.loads
+            .iter()
+            .filter(|load| load.writes)
+            .take(1)
+            .try_for_each(|_| meter::written(&options.dir).map(drop))
+    }
+
     /// Runs the loads on one server.
     pub(super) async fn measure(&self, target: Target<'_>) -> Result<Vec<Figure>, BenchError> {
         let mut running = self.setup.start(target).await?;
         let mut data = Scene::open(&running, target.options.percent).await?;
         data.prepare(&self.data).await?;
-        let (mut figures, timeout) = (Vec::new(), LOAD_TIMEOUT * data.scaled(1) as u32);
+        let timeout = LOAD_TIMEOUT * target.options.percent.div_ceil(100) as u32;
+        let mut figures = Vec::new();
         for load in &self.loads {
             let mut scene = Scene::open(&running, target.options.percent).await?;
             scene.keys.clone_from(&data.keys);
@@ -122,7 +133,7 @@ impl Load {
             Work::Clients { op, clients, pause } => Clients::open(&scene, op, *clients, *pause).await?,
             _ => Clients::default(),
         };
-        let device = self.writes.then_some(target.options.dir.as_path());
+        let device = (self.writes && !running.has_proxy()).then_some(target.options.dir.as_path());
         let has_written = !self.before.is_empty() || self.writes;
         let mut meter = Meter::start(running.measured(), device, has_written).await?;
         if scene.tally.borrow().events > 0 {

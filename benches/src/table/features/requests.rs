@@ -117,12 +117,12 @@ pub(super) fn range(kind: &'static str, adjust: impl Fn(&mut RangeRequest) + Sen
     })
 }
 
-pub(super) fn delete_all(kind: &'static str) -> Op {
+pub(super) fn delete_all(kind: &'static str, prev_kv: bool) -> Op {
     let (key, range_end) = prefix_range(prefix(kind));
     call(Method::DeleteRange, move |_| DeleteRangeRequest {
         key: key.clone(),
         range_end: range_end.clone(),
-        prev_kv: false,
+        prev_kv,
     })
 }
 

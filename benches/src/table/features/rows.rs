@@ -223,8 +223,13 @@ fn keys() -> Vec<Group> {
         writes("128-guarded-puts", 200, 4, large_txn("txn", true, put_small)),
         writes("128-deletes", 100, 4, large_txn("gone", false, |key, _| delete_op(key)))
             .after(&[Fill("gone", 12_800, 256)]),
-        writes("delete-prefix", 1, 1, delete_all("small")).after(&[Fill("small", 30_000, 256)]),
-        writes("delete-prefix-watched", 1, 1, delete_all("doomed"))
+        writes("delete-prefix", 1, 1, delete_all("small", false)).after(&[Fill("small", 30_000, 256)]),
+        writes("delete-prefix-prev-kv", 1, 1, delete_all("taken", true)).after(&[Fill(
+            "taken",
+            10_000,
+            2 * KB,
+        )]),
+        writes("delete-prefix-watched", 1, 1, delete_all("doomed", false))
             .after(&[Fill("doomed", 10_000, 2 * KB), Watch(doomed)])
             .expecting(|it| it.watchers * it.keys["doomed"]),
     ];
@@ -263,7 +268,7 @@ fn lists() -> Vec<Group> {
         reads("paged-10000", 10, 1, Op::Pages("pods", 10_000)),
         reads("namespace", 1_000, 4, call(Method::Range, |it| below(namespace("pods", it.number)))),
         reads("count", 1_000, 2, count("pods")),
-        reads("count-after-put", 500, 1, in_turn([put("small", 100), count("small")])),
+        writes("count-after-put", 500, 1, in_turn([put("small", 100), count("small")])),
         reads("limit-1", 1_000, 2, range("pods", |it| it.limit = 1)),
         reads("keys-only", 100, 2, range("pods", |it| it.keys_only = true)),
         reads("last-key", 30, 2, sorted(SortTarget::Key, SortOrder::Descend, 1)),
@@ -332,7 +337,7 @@ fn leases_and_locks() -> Vec<Group> {
     let revoke = || call(Method::LeaseRevoke, |it| LeaseRevokeRequest { id: it.lease() });
     let renew = call(Method::LeaseKeepAlive, |it| LeaseKeepAliveRequest { id: it.lease() });
     let time_to_live =
-        call(Method::LeaseTimeToLive, |it| LeaseTimeToLiveRequest { id: it.lease(), keys: true });
+        || call(Method::LeaseTimeToLive, |it| LeaseTimeToLiveRequest { id: it.lease(), keys: true });
     let expiring =
         [Watch(watchers("expiring", All, [1; 3]).with(only_deletions)), Step::Expiring("expiring", 2_000)];
     let leases = [
@@ -342,10 +347,12 @@ fn leases_and_locks() -> Vec<Group> {
         reads("keep-alive-10000", 3, 3, Op::AllRenewals).after(&[Leases(10_000)]),
         paced_renewals(3),
         reads("keep-alive-once", 4_000, 16, renew).after(&[Leases(100)]),
-        reads("time-to-live", 4_000, 16, time_to_live).after(&[Leases(1), FillLeased("attached", 10, 100)]),
-        reads("list", 40, 1, call(Method::LeaseLeases, |_| ())),
+        reads("time-to-live", 4_000, 16, time_to_live()).after(&[Leases(1), FillLeased("attached", 10, 100)]),
+        reads("time-to-live-2000-keys", 100, 1, time_to_live())
+            .after(&[Leases(1), FillLeased("listed", 2_000, 100)]),
+        reads("list", 40, 1, call(Method::LeaseLeases, |_| ())).after(&[Leases(2_000)]),
         writes("revoke-20000-keys", 1, 1, revoke()).after(&[Leases(1), FillLeased("attached", 20_000, 500)]),
-        load("idle", 3, Work::Idle),
+        load("idle", 3, Work::Idle).after(&[Leases(2_000)]),
     ];
     let contend =
         |name, count, clients, op| writes(name, count, clients, op).after(&[Leases(clients as u64)]);
@@ -455,6 +462,7 @@ fn stores() -> Vec<Group> {
     let store = |name, keys, len| {
         let loads = [
             reads("hashkv", 4, 1, call(Method::HashKv, |_| HashKvRequest::default())),
+            reads("hash", 4, 1, call(Method::Hash, |_| ())),
             reads("snapshot", 2, 1, Op::Snapshot),
             ctl("ctl-snapshot-save", 2, "snapshot save saved.db"),
             utl("ctl-snapshot-status", 2, "snapshot status snapshot.db"),

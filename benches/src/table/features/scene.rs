@@ -132,9 +132,9 @@ impl Scene {
         Ok(())
     }
 
-    /// Applies `--percent` to a size.
+    /// Applies `--percent` to a size. One stays one, because a prefix can be deleted only once, for example.
     pub(super) fn scaled(&self, size: u64) -> u64 {
-        (size * self.percent).div_ceil(100)
+        if size == 1 { 1 } else { (size * self.percent).div_ceil(100) }
     }
 
     /// Returns the URL of a client, which alternates between the members.

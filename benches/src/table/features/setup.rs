@@ -74,6 +74,10 @@ impl Running {
         wait_until_serving(self.proxy.insert(proxy), &self.endpoints[0], &self.testbed.access, true).await
     }
 
+    pub(super) fn has_proxy(&self) -> bool {
+        self.proxy.is_some()
+    }
+
     /// Returns the processes whose costs count.
     pub(super) fn measured(&self) -> Vec<u32> {
         self.proxy.as_ref().map_or_else(|| self.testbed.pids(), |proxy| vec![proxy.pid()])
@@ -94,8 +98,9 @@ impl Running {
     /// Returns the command of `etcdctl` or `etcdutl`, or of Cairn's replacement. The tools lie beside the server.
     pub(super) fn tool(&self, target: Target<'_>, name: &str, arguments: &str) -> Command {
         let server = &target.server.binary;
-        let mut command =
-            Command::new(server.path.with_file_name(if server.cairn { "cairnctl" } else { name }));
+        let program = server.path.with_file_name(if server.cairn { "cairnctl" } else { name });
+        // A bare name is on the `PATH`, and any other must survive the change of the directory.
+        let mut command = Command::new(program.canonicalize().unwrap_or(program));
         command.current_dir(self.testbed.cluster.directory()).args(arguments.split(' '));
         if name == "etcdctl" {
             command.args(["--endpoints", &self.endpoints[0]]);

@@ -14,10 +14,9 @@ use crate::time::Time;
 use crate::types::{Index, MemberId, Term};
 use crate::wal::{Damaged, EntryId, LogEntry};
 
-/// The interval at which an unavailable entry is reported to the operator.
+/// The interval at which an unavailable entry is reported to the operator. The first report waits as long, because a late peer,
+/// a repeated offer or the next election settles most entries.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// The first report waits for this many more replies, because a peer's offer of its state may have been lost.
-const REPEATED_REPLIES_MIN: usize = 8;
 
 /// What a repair asks of the node.
 #[derive(Debug)]
@@ -129,11 +128,10 @@ impl Repair {
             self.due = now;
         } else if let Some(&index) = self.missing.keys().next().filter(|_| has_source) {
             actions.extend(self.request_state(index, now));
-        } else if self.empty_replies >= peers.ids().len() + REPEATED_REPLIES_MIN && self.take_report(now) {
-            // The next election settles an entry that a quorum lacks, so the operator has nothing to do.
-            let awaits_election = std::mem::take(&mut self.lacking).len() >= quorum(voters.len());
-            let unavailable = self.missing().next().filter(|_| !awaits_election).cloned();
-            actions.extend(unavailable.map(NodeEvent::LogEntryUnavailable).map(Action::Report));
+        } else if now.since(self.started) >= REPORT_INTERVAL && self.take_report(now) {
+            actions.extend(
+                self.missing().next().cloned().map(NodeEvent::LogEntryUnavailable).map(Action::Report),
+            );
         }
         let events =
             discarded.into_iter().map(|EntryId { index, term }| NodeEvent::LogEntryDiscarded { index, term });
@@ -155,13 +153,7 @@ impl Repair {
     /// Counts a voter that lacks a missing entry. Discards and returns the entry once a quorum lacks it.
     fn count_absence(&mut self, index: Index, voter: MemberId, term: Term, voters: usize) -> Option<EntryId> {
         let (id, hard_state) = (self.missing.get(&index)?.id, self.recovered.hard_state);
-        if index <= hard_state.commit {
-            return None;
-        }
-        if self.missing.keys().next() == Some(&index) {
-            self.lacking.insert(voter);
-        }
-        if term <= hard_state.term {
+        if index <= hard_state.commit || term <= hard_state.term {
             return None;
         }
         let absent = self.absent.entry(index).or_default();

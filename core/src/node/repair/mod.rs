@@ -68,8 +68,6 @@ pub(crate) struct Repair {
     had_damaged_entries: bool,
     /// For each missing index, the voters in a later term that lack the entry.
     absent: BTreeMap<Index, BTreeSet<MemberId>>,
-    /// The voters in any term that have lacked the first missing entry since a report was last due, if it is uncommitted.
-    lacking: BTreeSet<MemberId>,
     /// Whether the log file still contains discarded entries.
     truncation_due: bool,
     entries: usize,
@@ -81,6 +79,7 @@ pub(crate) struct Repair {
     /// The number of consecutive replies that brought no progress.
     empty_replies: usize,
     sources: Sources,
+    started: Time,
     /// The time of the next report to the operator.
     next_report: Time,
 }
@@ -98,7 +97,6 @@ impl Repair {
             missing: BTreeMap::new(),
             had_damaged_entries: !recovered.damaged.is_empty(),
             absent: BTreeMap::new(),
-            lacking: BTreeSet::new(),
             truncation_due: false,
             entries: 0,
             bytes: 0,
@@ -106,6 +104,7 @@ impl Repair {
             last_peer: MemberId::NONE,
             empty_replies: 0,
             sources: Sources::default(),
+            started: now,
             next_report: now,
         };
         repair.set_log(recovered);

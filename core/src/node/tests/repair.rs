@@ -196,31 +196,16 @@ fn a_corrupt_entry_is_kept_until_a_quorum_confirms_its_absence() {
     let mut cluster = started(&logs);
     let gone = *logs.keys().find(|id| **id != alone).unwrap();
     cluster.members.remove(&gone);
-    cluster.run(Duration::from_millis(600));
+    cluster.run(Duration::from_secs(9));
     let early = events(&cluster, |event| matches!(event, NodeEvent::LogEntryUnavailable(_)));
-    assert_eq!(early, 0, "the first replies may follow lost offers");
-    cluster.run(Duration::from_secs(12));
+    assert_eq!(early, 0, "a peer may only be late, as in the simulator's seed 442053");
+    cluster.run(Duration::from_secs(3));
     assert_eq!(cluster.leader(), None, "the damaged member must not vote");
     assert!(events(&cluster, |event| matches!(event, NodeEvent::LogEntryUnavailable(_))) >= 1);
     assert_eq!(events(&cluster, is_repaired), 0);
 }
 
 /// The entry may be committed, and the peer that shared it has lost its log.
-/// Simulator seed 442053: the member advised its own replacement just before the election.
-#[test]
-fn an_entry_that_only_awaits_an_election_is_not_reported_as_unavailable() {
-    let (logs, alone, _) = written_with_unreplicated_entry(false);
-    let mut cluster = started(&logs);
-    let others: Vec<MemberId> = logs.keys().copied().filter(|id| *id != alone).collect();
-    let is_unavailable = |event: &NodeEvent| matches!(event, NodeEvent::LogEntryUnavailable(_));
-    cluster.faults.cut = [(others[0], others[1]), (others[1], others[0])].into();
-    cluster.run(Duration::from_secs(12));
-    assert_eq!((cluster.leader(), events(&cluster, is_unavailable)), (None, 0));
-    cluster.members.remove(&others[0]);
-    cluster.run(Duration::from_secs(22));
-    assert!(events(&cluster, is_unavailable) >= 1, "without that quorum, the operator must act");
-}
-
 #[test]
 fn a_peer_of_another_history_does_not_confirm_an_absence() {
     let blank: fn(&mut MemLog) = |log| (log.entries, log.hard_state.commit) = (Vec::new(), log.start.index);

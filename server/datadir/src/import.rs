@@ -223,6 +223,20 @@ pub fn cluster(id: u64, members: &[Member], removed: &[MemberId]) -> Result<Clus
     )
 }
 
+/// Adds the names that only the database has to the members of a Raft snapshot. From 3.6 on, etcd's snapshots omit the name of
+/// a member without client URLs, such as a shadow. No leader could promote it without that name.
+pub(crate) fn with_omitted_names(mut cluster: Cluster, source: &Source<'_>) -> Result<Cluster, Fatal> {
+    for row in source.rows("members")? {
+        let stored = rows::decode_member(&row?.1).map_err(|error| source.damaged(error))?;
+        if stored.client_urls.is_empty()
+            && cluster.member(stored.id).is_some_and(|member| member.name.is_empty())
+        {
+            cluster.publish(stored.id, &stored.name, &[]);
+        }
+    }
+    Ok(cluster)
+}
+
 /// Imports everything except the cluster's own state into `backend`, using a scratch file in `directory`.
 pub(crate) fn fill(
     backend: &TreeBackend,

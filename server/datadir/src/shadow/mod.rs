@@ -50,7 +50,7 @@ pub fn import_snapshot(
             start.index
         )));
     }
-    let mut batch = cluster_batch(cluster, start);
+    let mut batch = cluster_batch(&import::with_omitted_names(cluster.clone(), &source)?, start);
     let row = |alarm: AlarmMember| (Table::Alarms, alarm_key(alarm), Some(Bytes::new()));
     batch.changes.extend(source.alarms()?.into_iter().map(row));
     batch.changes.extend(transition_rows(source.cluster_version()?.as_deref()));

@@ -25,7 +25,7 @@ use super::{Options, Translate};
 use crate::data_dir::DataDir;
 use crate::etcd::log::{EtcdEntry, EtcdEntryKind, EtcdLog, damaged};
 use crate::etcd::snap::EtcdSnap;
-use crate::import::{Source, cluster};
+use crate::import::{Source, cluster, with_omitted_names};
 use crate::snapshot::SnapshotFile;
 
 /// The minor version from which the database is the source of truth for members, the v2 store has no keys,
@@ -255,7 +255,7 @@ fn state_at(
         }
         None => (Vec::new(), Vec::new(), v2_import::new_store()),
     };
-    let initial = cluster(cluster_id, &members, &removed)?;
+    let initial = with_omitted_names(cluster(cluster_id, &members, &removed)?, source)?;
     let mut replay = Replay::new(initial.clone(), has_v2.then_some(v2))?;
     for index in snapshot_index.next().through(applied.min(commands.log.last())) {
         if let Some(op) = commands.accepted_op(index, &replay.cluster)? {

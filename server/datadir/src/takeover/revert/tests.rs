@@ -13,16 +13,20 @@ use cairn_core::caller::Caller;
 use cairn_core::command::{Command, CommandId, Op};
 use cairn_core::feature::Feature;
 use cairn_core::node::{bootstrap_batch, transition_rows};
+use cairn_core::state::stored_cluster;
 use cairn_core::testing::membership;
 use cairn_core::types::MemberId;
+use cairn_core::v2::import::read_store;
 use cairn_core::wal::{Append, EntryKind, HardState, LogEntry, LogStart, Wal};
 
 use super::*;
 use crate::backend_file::{self, BackendFile};
 use crate::etcd::log::EtcdLog;
-use crate::etcd::write::FIRST_SEGMENT;
-use crate::shadow::{Marker, Report};
+use crate::etcd::snap::EtcdSnap;
+use crate::etcd::write::{FIRST_SEGMENT, RaftState, encode_snap};
+use crate::shadow::{Marker, Report, import_snapshot};
 use crate::snapshot::SnapshotFile;
+use crate::takeover::{Options, Plan};
 use crate::wal_disk::FsDisk;
 
 const TERM: Term = Term(7);
@@ -122,6 +126,29 @@ fn a_member_of_a_transition_keeps_its_vote_and_its_uncommitted_entries() {
     let before = files(member.root.path());
     assert_eq!(revert(&member.dir), Ok(Outcome::Etcd));
     assert!(files(member.root.path()) == before, "etcd's files have changed");
+}
+
+/// Seed 31289 of whole servers: a swapped leader took a shadow for unstarted, and never promoted it.
+#[test]
+fn a_name_that_etcds_snapshot_omits_comes_from_its_database() {
+    let Stopped { root, dir, ids, start, hard_state } = Stopped::new(3, true, &[carrying("put")]);
+    revert(&dir).unwrap();
+    let snap = EtcdSnap::newest(&dir.snap(), &[start], start.index).unwrap().unwrap();
+    let store = String::from_utf8(snap.store.to_vec()).unwrap();
+    let store = membership(3).members().fold(store, |store, member| store.replace(&member.name, ""));
+    let raft = RaftState { ids, hard_state, start, voters: Default::default(), entries: Vec::new() };
+    fs::write(&snap.path, encode_snap(&raft, &store)).unwrap();
+    let plan = Plan::read(&dir, Options { translate: |_, _| Ok(Some(put())), learners_max: 1 }).unwrap();
+    assert!(plan.replay.cluster.members().eq(membership(3).members()), "a takeover");
+
+    let unnamed = read_store(store.as_bytes()).unwrap().members;
+    assert!(unnamed.iter().all(|member| member.name.is_empty()));
+    let unnamed = crate::import::cluster(ids.cluster_id, &unnamed, &[]).unwrap();
+    let (file, _) = BackendFile::open(&root.path().join("received")).unwrap();
+    let backend = TreeBackend::open(file, backend_file::options(false)).unwrap();
+    import_snapshot(&backend, &dir, &plan.database, &unnamed, start).unwrap();
+    let received = stored_cluster(&backend, ids.cluster_id).unwrap();
+    assert!(received.members().eq(membership(3).members()), "a snapshot from the leader");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::runner::{Bound, Figure, Server};
 use crate::security::Security;
 use crate::testbed::Testbed;
 
-const SATURATING: [&str; 2] = ["--conns=30", "--clients=500"];
+pub(super) const SATURATING: [&str; 2] = ["--conns=30", "--clients=500"];
 const LISTS: u64 = 10;
 /// A single client sends this many times fewer requests than the saturating clients.
 const SINGLE_DIVISOR: u64 = 40;
@@ -64,27 +64,40 @@ impl Tool<'_> {
     }
 
     async fn run(&self, load: Load, total: u64, flags: &[&str]) -> Result<Summary, BenchError> {
-        let endpoints = self.testbed.cluster.client_urls().join(",");
-        let keys = format!("--key-space-size={}", self.options.requests);
-        let mut command = tokio::process::Command::from(programs::command(&self.options.benchmark));
-        match load {
-            Load::Put => command.args(["put", "--key-size=8", "--val-size=256", "--sequential-keys", &keys]),
-            Load::Get => command.args(["range", "foo"]),
-            Load::Range => command.args(["range", "", "--prefix"]),
-            Load::RangeStream => command.args(["range", "", "--prefix", "--stream"]),
-        };
-        command.args(["--precise", "--endpoints", &endpoints, "--total", &total.to_string()]).args(flags);
-        command.kill_on_drop(true);
         let before = self.testbed.usage()?;
-        let output = command.output().await.map_err(BenchError::io("running etcd's benchmark"))?;
+        let report =
+            load.report(self.options, &self.testbed.cluster.client_urls().join(","), total, flags).await?;
         let cpu = self.testbed.usage()?.cpu - before.cpu;
-        if !output.status.success() {
-            let errors = String::from_utf8_lossy(&output.stderr);
-            return Err(BenchError::Failed(format!("{load:?}: {}: {errors}", output.status)));
-        }
-        let report = String::from_utf8_lossy(&output.stdout);
         let summary = Summary::parse(&report, cpu.as_secs_f64() * 1e3 / total as f64);
         summary.map_err(|error| BenchError::Failed(format!("{load:?}: {error}")))
+    }
+}
+
+impl Load {
+    /// Runs the tool, and returns its output.
+    pub(super) async fn report(
+        self,
+        options: &TableOptions,
+        endpoints: &str,
+        total: u64,
+        flags: &[&str],
+    ) -> Result<String, BenchError> {
+        let keys = format!("--key-space-size={}", options.requests);
+        let mut command = tokio::process::Command::from(programs::command(&options.benchmark));
+        match self {
+            Self::Put => command.args(["put", "--key-size=8", "--val-size=256", "--sequential-keys", &keys]),
+            Self::Get => command.args(["range", "foo"]),
+            Self::Range => command.args(["range", "", "--prefix"]),
+            Self::RangeStream => command.args(["range", "", "--prefix", "--stream"]),
+        };
+        command.args(["--precise", "--endpoints", endpoints, "--total", &total.to_string()]).args(flags);
+        let output =
+            command.kill_on_drop(true).output().await.map_err(BenchError::io("running etcd's benchmark"))?;
+        if !output.status.success() {
+            let errors = String::from_utf8_lossy(&output.stderr);
+            return Err(BenchError::Failed(format!("{self:?}: {}: {errors}", output.status)));
+        }
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 }
 
@@ -99,7 +112,7 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    fn parse(report: &str, cpu_ms: f64) -> Result<Self, String> {
+    pub(super) fn parse(report: &str, cpu_ms: f64) -> Result<Self, String> {
         if let Some((_, errors)) = report.split_once("Error distribution:") {
             return Err(format!("requests failed: {}", errors.trim()));
         }

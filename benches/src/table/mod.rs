@@ -7,6 +7,7 @@ mod benchmark;
 mod busy;
 mod disk;
 mod features;
+mod floor;
 mod footprint;
 mod kubernetes;
 mod lifecycle;
@@ -114,7 +115,7 @@ fn select(options: &TableOptions) -> Result<(Vec<Group>, Vec<&'static Row>), Ben
     }
     for row in &rows {
         let program = match row.name {
-            "serial" | "benchmark" => &options.benchmark,
+            "serial" | "benchmark" | "floor" => &options.benchmark,
             "kubernetes" => &options.kube_apiserver,
             _ => continue,
         };

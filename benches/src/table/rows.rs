@@ -5,7 +5,8 @@ use futures::TryFutureExt as _;
 
 use super::loads::{self, LINEARIZABLE, Load, Sample, Target, cpu_us, rate};
 use super::{
-    benchmark, busy, footprint, kubernetes, lifecycle, logins, scenarios, serial, slow_syncs, stall, steady,
+    benchmark, busy, floor, footprint, kubernetes, lifecycle, logins, scenarios, serial, slow_syncs, stall,
+    steady,
 };
 use crate::error::BenchError;
 use crate::options::{Consistency, HttpCall, Kind};
@@ -88,7 +89,7 @@ const SLOW_SYNC_FIGURES: &[Figure] = &[
 ];
 
 /// The rows that measure Cairn alone.
-const ALONE: [&str; 5] = ["serial", "join", "ten-million", "scale", "list-growth"];
+const ALONE: [&str; 6] = ["serial", "floor", "join", "ten-million", "scale", "list-growth"];
 
 const PUTS: Load = Load::new(Kind::Put, 100, 1000);
 const GETS: Load = Load { keys: 100, ..Load::new(LINEARIZABLE, 100, 1000) };
@@ -131,6 +132,13 @@ pub(super) const ROWS: &[Row] = &[
         figures: &[],
         set: CLIENTS,
         measure: |it| Box::pin(benchmark::measure(it.options, it.server).map_ok(Sample::of_figures)),
+    },
+    Row {
+        name: "floor",
+        work: "neither server: the gets of `benchmark` at an empty server on h2",
+        figures: &[],
+        set: CLIENTS,
+        measure: |it| Box::pin(floor::measure(it.options).map_ok(Sample::of_figures)),
     },
     Row {
         name: "join",

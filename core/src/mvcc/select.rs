@@ -323,6 +323,22 @@ impl<'a> Selected<'a> {
         selected
     }
 
+    /// Frees the memory of the rows that a filter or a limit has dropped.
+    pub(super) fn shrunk(mut self) -> Self {
+        let old = std::mem::take(&mut self.bytes);
+        for row in &mut self.rows {
+            let key_start = self.bytes.keys.len();
+            if old.single.is_none() {
+                self.bytes.keys.extend_from_slice(&old.keys[row.key_span()]);
+            }
+            (row.key_start, row.value) =
+                (key_start, old.value(row).map(|value| self.bytes.add_value(value.clone())));
+        }
+        self.bytes.single = old.single;
+        self.rows.shrink_to_fit();
+        self
+    }
+
     /// Sets the response's `more` flag and total key `count`.
     pub(super) fn of(self, more: bool, count: i64) -> Self {
         Self { more, count, ..self }

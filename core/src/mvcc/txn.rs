@@ -12,6 +12,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::record::IndexRow;
+use super::select::Selected;
 use super::slices::{Bounded, ByteBudget};
 use super::store::{Outcome, Store, WriteSet};
 use super::view::StoreView;
@@ -31,6 +32,9 @@ pub(super) struct Plan<'a> {
 
 /// The last key that a compare has found, with its index row. Most transactions then put that key.
 type ComparedKey<'a> = (&'a [u8], IndexRow);
+
+/// Answers one range of a read-only transaction.
+type ReadRange<'a> = &'a mut dyn FnMut(&RangeRequest) -> Result<RangeResponse, Fatal>;
 
 pub(super) enum Step<'a> {
     Range(&'a RangeRequest),
@@ -64,7 +68,7 @@ impl<'a> Plan<'a> {
 }
 
 /// Unwraps the result of a range that was validated with its plan.
-fn checked(result: Result<RangeResponse, Error>) -> RangeResponse {
+fn checked<T>(result: Result<T, Error>) -> T {
     result.unwrap_or_else(|error| unreachable!("the range was checked with its plan: {error}"))
 }
 
@@ -203,21 +207,49 @@ impl StoreView {
         request: &TxnRequest,
         bytes_max: usize,
     ) -> Result<Result<Bounded<TxnResponse>, Error>, Fatal> {
+        let mut budget = ByteBudget::new(bytes_max);
+        let response =
+            self.read_txn(request, &mut |range| self.range_into(range, &mut budget).map(checked))?;
+        Ok(response.and_then(|response| budget.finish(response)))
+    }
+
+    /// Like [`StoreView::txn`], for a transaction whose size [`StoreView::txn_within`] has returned. The response lacks the rows,
+    /// which are returned in its order.
+    ///
+    /// # Errors
+    /// As [`StoreView::txn`].
+    pub fn select_txn(
+        &self,
+        request: &TxnRequest,
+    ) -> Result<Result<(TxnResponse, Vec<Selected<'_>>), Error>, Fatal> {
+        let mut ranges = Vec::new();
+        let response = self.read_txn(request, &mut |range| {
+            let selected = checked(self.select(range, None)?).expect("there is no bound on rows");
+            let response = RangeResponse { kvs: Vec::new(), more: selected.more(), count: selected.count() };
+            ranges.push(selected.shrunk());
+            Ok(response)
+        })?;
+        Ok(response.map(|response| (response, ranges)))
+    }
+
+    fn read_txn(
+        &self,
+        request: &TxnRequest,
+        range: ReadRange<'_>,
+    ) -> Result<Result<TxnResponse, Error>, Fatal> {
         let plan = self.plan(request)?;
         if let Err(error) = self.check_ranges(&plan) {
             return Ok(Err(error));
         }
         self.counts.txn(plan.operations());
-        let mut budget = ByteBudget::new(bytes_max);
-        let response = self.read(&plan, &mut budget)?;
-        Ok(budget.finish(response))
+        self.read(&plan, range).map(Ok)
     }
 
-    fn read(&self, plan: &Plan<'_>, budget: &mut ByteBudget) -> Result<TxnResponse, Fatal> {
+    fn read(&self, plan: &Plan<'_>, range: ReadRange<'_>) -> Result<TxnResponse, Fatal> {
         let step = |step: &Step<'_>| {
             Ok(match step {
-                Step::Range(request) => ResponseOp::Range(checked(self.range_into(request, budget)?)),
-                Step::Txn(plan) => ResponseOp::Txn(self.read(plan, budget)?),
+                Step::Range(request) => ResponseOp::Range(range(request)?),
+                Step::Txn(plan) => ResponseOp::Txn(self.read(plan, range)?),
                 Step::Put(_) | Step::DeleteRange(_) => panic!("a read-only transaction contains a write"),
             })
         };

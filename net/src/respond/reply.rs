@@ -43,7 +43,7 @@ pub(crate) fn unexpected_reply() -> Error {
 /// The additional part of a reply whose response is large.
 #[derive(Debug)]
 pub enum LargeReply {
-    /// The whole range response as frames, instead of the body. Only for callers that accept frames.
+    /// The whole response to a range or a read-only transaction as frames, instead of the body. Only for callers that accept frames.
     Frames(Box<RowFrames>),
     /// The snapshot of a serving peer, instead of a view. Only for callers that accept frames.
     Export(Box<PeerExport>),

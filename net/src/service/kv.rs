@@ -82,7 +82,10 @@ pub(super) async fn delete_range(
 
 pub(super) async fn txn(member: Member, request: TxnRequest) -> Result<Responses, Status> {
     let txn = convert::txn_request(request).map_err(convert::status)?;
-    let mut reply = submit(&member, Request::Txn(txn), false).await?;
+    let mut reply = submit(&member, Request::Txn(txn), member.options.accepts_frames).await?;
+    if let Some(LargeReply::Frames(frames)) = reply.large {
+        return Responses::of_rows(frames);
+    }
     let claim = reply.take_claim();
     let (header, body) = expect_body!(reply, ResponseBody::Txn(body) => body);
     Ok(Responses::of_message(&convert::txn_response(header, body))?.with_claim(claim))

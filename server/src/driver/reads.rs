@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cairn_core::api::{Header, RangeRequest, RangeResponse, Response, ResponseBody, Tenant, V2Result};
+use cairn_core::api::{
+    Header, RangeRequest, RangeResponse, Response, ResponseBody, Tenant, TxnRequest, V2Result,
+};
 use cairn_core::error::{Error, Fatal};
 use cairn_core::mvcc::{Planned, StoreView};
 use cairn_core::node::{Input, Job, JobDone, ReadStep, ReadTask};
@@ -37,7 +39,7 @@ const BODY_COPIES: usize = 2;
 /// A client's read.
 pub(super) struct Read {
     pub(super) task: ReadTask,
-    /// Whether a large range may be sent in frames.
+    /// Whether a large range or transaction may be sent in frames.
     pub(super) in_frames: bool,
     /// The connection that the read and its frames are charged to.
     pub(super) source: Option<Source>,
@@ -146,6 +148,11 @@ impl ReadPool {
         } else {
             let step = || match read.task.as_range().filter(|_| read.in_frames) {
                 Some((range, view)) => self.read_in_frames(&read, range, view, &mut claim),
+                None if let Some(txn) = read.task.as_txn().filter(|_| read.in_frames)
+                    && let Some(claim) = claim.take() =>
+                {
+                    read_txn_in_frames(&read, txn, claim)
+                }
                 None => self.read_whole(&read, &mut claim),
             };
             cairn_platform::background::run(READ_PAUSE_AFTER, || turn.read(step))
@@ -309,6 +316,20 @@ impl ReadPool {
         // A send error means that the node has stopped.
         let _ = self.0.events.send_without_running(Event::ReadFailed { requester, fatal });
     }
+}
+
+/// Reads a transaction that was too large for a response without a claim. Its frames are sent while its values are read.
+fn read_txn_in_frames(read: &Read, txn: &TxnRequest, mut claim: Claim) -> Result<Next, Fatal> {
+    let (response, ranges) = read.task.view().select_txn(txn)?.expect("the same view has returned its size");
+    let header = read.task.header();
+    let (frames, writers) = rows::lay_out_txn(header, response.clone(), &ranges);
+    let reply = whole_reply(Response { header, body: ResponseBody::Txn(response) });
+    read.requester.respond(Ok(Reply { large: Some(LargeReply::Frames(Box::new(frames))), ..reply }));
+    for mut writer in writers {
+        writer.claim(claim.split(writer.bytes()));
+        writer.write()?;
+    }
+    Ok(Next::Nothing)
 }
 
 /// Passes the result of a job to the node.

@@ -4,7 +4,7 @@
 //! lane if it exceeds that bound. The wasted work is at most that of a small read.
 
 use super::inline::{is_later_page, read_keys};
-use crate::api::{Header, RangeRequest, Request, Response, ResponseBody};
+use crate::api::{Header, RangeRequest, Request, Response, ResponseBody, TxnRequest};
 use crate::error::{Error, Fatal};
 use crate::mvcc::{Bounded, CompactedHash, HashKv, RangeOutcome, StoreView};
 use crate::node::replica::Replica;
@@ -137,6 +137,14 @@ impl ReadTask {
     pub fn as_range(&self) -> Option<(&RangeRequest, &StoreView)> {
         match &self.request {
             Request::Range(range) => Some((range, &self.view)),
+            _ => None,
+        }
+    }
+
+    /// Returns the request if this is a transaction.
+    pub fn as_txn(&self) -> Option<&TxnRequest> {
+        match &self.request {
+            Request::Txn(txn) => Some(txn),
             _ => None,
         }
     }

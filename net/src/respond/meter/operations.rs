@@ -87,12 +87,13 @@ pub(super) fn is_attempted(operation: &Operation<'_>) -> bool {
 /// Returns the result of an operation, or `None` if the operation did not run.
 pub(super) fn returned(operation: &Operation<'_>, result: &Result<Reply, Error>) -> Option<Returned> {
     let Ok(reply) = result else { return is_attempted(operation).then_some(FAILED) };
-    if let Some(LargeReply::Frames(frames)) = &reply.large {
-        let keys = frames.rows() as u64;
-        return Some(Returned { keys, visited: keys, bytes: frames.message_len() as u64, has_failed: false });
-    }
+    let frames = if let Some(LargeReply::Frames(frames)) = &reply.large { Some(frames) } else { None };
     let sized = |bytes: usize| Returned { bytes: bytes as u64, ..Returned::default() };
     Some(match &reply.response.body {
+        ResponseBody::Range(_) if let Some(frames) = frames => {
+            let keys = frames.rows() as u64;
+            Returned { keys, visited: keys, ..sized(frames.message_len()) }
+        }
         ResponseBody::Range(response) => found(response),
         ResponseBody::Put(response) => rows(response.prev_kv.as_slice()),
         ResponseBody::DeleteRange(response) => deleted(response),
@@ -100,7 +101,10 @@ pub(super) fn returned(operation: &Operation<'_>, result: &Result<Reply, Error>)
             let (_, index) =
                 operation.position.filter(|(is_success, _)| *is_success == response.succeeded)?;
             let count = if index == INDEX_MAX { usize::MAX } else { 1 };
-            returned_by_all(response.responses.iter().skip(index.into()).take(count))
+            match frames {
+                Some(frames) => sum(frames.operations.iter().copied().skip(index.into()).take(count)),
+                None => returned_by_all(response.responses.iter().skip(index.into()).take(count)),
+            }
         }
         ResponseBody::LeaseTimeToLive { keys, .. } => sized(keys.iter().map(|key| key.len()).sum()),
         ResponseBody::LeaseLeases { leases } => sized(size_of_val(leases.as_slice())),
@@ -196,7 +200,11 @@ fn returned_by(op: &ResponseOp) -> Returned {
 }
 
 fn returned_by_all<'a>(ops: impl Iterator<Item = &'a ResponseOp>) -> Returned {
-    ops.map(returned_by).fold(Returned::default(), |sum, inner| Returned {
+    sum(ops.map(returned_by))
+}
+
+fn sum(parts: impl Iterator<Item = Returned>) -> Returned {
+    parts.fold(Returned::default(), |sum, inner| Returned {
         keys: sum.keys + inner.keys,
         visited: sum.visited + inner.visited,
         bytes: sum.bytes + inner.bytes,

@@ -1,4 +1,4 @@
-//! Streams the response to a large range while its values are still being read.
+//! Streams the response to a large range, or to a transaction of ranges, while its values are still being read.
 //!
 //! The index contains enough about each row to compute where every byte of the message goes. As a result, the
 //! message length is sent first, each value is copied directly from storage into its frame, in any order, and
@@ -12,6 +12,7 @@
 mod pacing;
 mod shared;
 mod slices;
+mod txn;
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -22,6 +23,7 @@ use cairn_core::api::Header;
 use cairn_core::bolt::message::put_varint;
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{Selected, SelectedRow};
+use cairn_usage::Returned;
 use futures::{Stream, stream};
 use prost::Message;
 use prost::encoding::encoded_len_varint;
@@ -29,6 +31,7 @@ use tokio::sync::mpsc;
 
 pub use self::shared::{Lists, SharedRows, Slice};
 pub use self::slices::{RowSlices, SLICED_BYTES, start_sliced};
+pub use self::txn::lay_out_txn;
 use cairn_client::proto::etcdserverpb as pb;
 
 use self::pacing::Pacer;
@@ -56,6 +59,8 @@ pub struct RowFrames {
     /// The length of the prefix and the header, which are in the first frame.
     head_len: usize,
     rows: usize,
+    /// For a transaction, the size of each operation's response.
+    pub(crate) operations: Vec<Returned>,
     /// The number of bytes not yet received from the writer.
     missing: usize,
     frames: mpsc::UnboundedReceiver<Part>,
@@ -93,7 +98,18 @@ impl RowFrames {
     /// Creates a message whose first frame, with the prefix and the header, is `head_len` bytes or longer.
     fn new(message_len: usize, head_len: usize, rows: usize, frames: mpsc::UnboundedReceiver<Part>) -> Self {
         let missing = message_len + PREFIX_BYTES;
-        Self { message_len, head_len, rows, missing, frames, claim: None, pacer: None, waiting: None }
+        let operations = Vec::new();
+        Self {
+            message_len,
+            head_len,
+            rows,
+            operations,
+            missing,
+            frames,
+            claim: None,
+            pacer: None,
+            waiting: None,
+        }
     }
 
     /// Creates a message from its header, and from `fields_len` bytes of its other fields.
@@ -200,35 +216,47 @@ pub fn lay_out<'a>(header: Header, selected: &'a Selected<'a>) -> (RowFrames, Ro
     let head = pb::RangeResponse { header: Some(convert::header(header)), ..pb::RangeResponse::default() };
     let (more, count) = (selected.more(), selected.count());
     let tail = pb::RangeResponse { more, count, ..pb::RangeResponse::default() }.encode_to_vec();
-    let mut positions = Vec::with_capacity(selected.len());
-    let frame = |len, next_row| Frame { bytes: Vec::new(), len, next_row, values_missing: 0 };
-    let head_len = PREFIX_BYTES + head.encoded_len();
-    let mut last = frame(head_len, 0);
-    let mut frames = Vec::new();
-    for number in 0..selected.len() {
-        if last.len >= FRAME_BYTES {
-            frames.push(std::mem::replace(&mut last, frame(0, number)));
-        }
-        let row = selected.row(number);
-        last.len += row_bytes(&row);
-        last.values_missing += 1;
-        positions
-            .push(Position { frame: frames.len(), offset: last.len - number_len(row.lease) - row.value_len });
-    }
-    last.len += tail.len();
-    frames.push(last);
-    let len: usize = frames.iter().map(|frame| frame.len).sum();
-    let message_len = len - PREFIX_BYTES;
-    let first = &mut frames[0].bytes;
+    let mut first = vec![0; PREFIX_BYTES];
+    head.encode_raw(&mut first);
+    let (head_len, (ready, received)) = (first.len(), mpsc::unbounded_channel());
+    let mut writer = RowWriter::new(first, selected, tail, ready);
+    let message_len = writer.bytes() - PREFIX_BYTES;
     // A message whose length overflows is rejected before it is sent.
-    put_prefix(first, message_len as u32);
-    head.encode(first).expect("encoding into a Vec cannot fail");
-    let (ready, received) = mpsc::unbounded_channel();
-    let writer = RowWriter { selected, positions, frames, sent: 0, tail, ready, claim: None };
+    put_prefix(&mut &mut writer.frames[0].bytes[..], message_len as u32);
     (RowFrames::new(message_len, head_len, selected.len(), received), writer)
 }
 
-impl RowWriter<'_> {
+impl<'a> RowWriter<'a> {
+    /// Lays out at least one row between the bytes `head` and `tail`.
+    fn new(
+        head: Vec<u8>,
+        selected: &'a Selected<'a>,
+        tail: Vec<u8>,
+        ready: mpsc::UnboundedSender<Part>,
+    ) -> Self {
+        let mut positions = Vec::with_capacity(selected.len());
+        let frame = |bytes: Vec<u8>, next_row| Frame { len: bytes.len(), bytes, next_row, values_missing: 0 };
+        let (mut frames, mut last) = (Vec::new(), frame(head, 0));
+        for number in 0..selected.len() {
+            if last.len >= FRAME_BYTES && last.values_missing > 0 {
+                frames.push(std::mem::replace(&mut last, frame(Vec::new(), number)));
+            }
+            let row = selected.row(number);
+            last.len += row_bytes(&row);
+            last.values_missing += 1;
+            let offset = last.len - number_len(row.lease) - row.value_len;
+            positions.push(Position { frame: frames.len(), offset });
+        }
+        last.len += tail.len();
+        frames.push(last);
+        Self { selected, positions, frames, sent: 0, tail, ready, claim: None }
+    }
+
+    /// Returns the size of all frames.
+    pub fn bytes(&self) -> usize {
+        self.frames.iter().map(|frame| frame.len).sum()
+    }
+
     /// Divides a claim among the frames, each of which keeps its part until it is sent.
     pub fn claim(&mut self, claim: Claim) {
         self.claim = Some(claim);
@@ -358,7 +386,9 @@ mod tests {
     use std::future::poll_fn;
     use std::sync::Arc;
 
-    use cairn_core::api::{PutRequest, RangeRequest, SortOrder, SortTarget};
+    use cairn_core::api::{
+        PutRequest, RangeRequest, RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest,
+    };
     use cairn_core::backend::mem::MemBackend;
     use cairn_core::mvcc::{Planned, RangeOutcome, Store, StoreView};
     use cairn_core::rng::Rng;
@@ -430,6 +460,41 @@ mod tests {
                 assert_eq!(message[..5], [&[0][..], &(expected.len() as u32).to_be_bytes()].concat());
                 assert!(message[5..] == expected, "{request:?}");
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn the_frames_of_a_transaction_equal_its_encoded_response() {
+        let view = store(1000).view();
+        let all = RangeRequest { key: "0".into(), range_end: "\0".into(), ..RangeRequest::default() };
+        let range = |change: fn(&mut RangeRequest)| {
+            let mut range = all.clone();
+            change(&mut range);
+            RequestOp::Range(range)
+        };
+        let txn = |success| TxnRequest { success, ..TxnRequest::default() };
+        let (whole, absent) = (range(|_| {}), range(|it| it.key = "z".into()));
+        let nested = RequestOp::Txn(txn(vec![
+            range(|it| it.limit = 3),
+            RequestOp::Txn(txn(Vec::new())),
+            absent.clone(),
+        ]));
+        let mixed =
+            vec![absent.clone(), range(|it| it.keys_only = true), nested, range(|it| it.count_only = true)];
+        // These empty responses alone fill more than a frame.
+        let late = [vec![absent; 10_000], vec![whole.clone()]].concat();
+        for request in [vec![whole.clone()], [mixed.clone(), vec![whole], mixed].concat(), late].map(txn) {
+            let expected = view.txn(&request).unwrap().unwrap();
+            let (response, ranges) = view.select_txn(&request).unwrap().unwrap();
+            let (mut frames, writers) = lay_out_txn(HEADER, response, &ranges);
+            writers.into_iter().for_each(|mut writer| writer.write().unwrap());
+            if let ResponseOp::Range(first) = &expected.responses[0] {
+                assert_eq!(frames.operations[0].keys, first.kvs.len() as u64);
+            }
+            let expected = convert::txn_response(HEADER, expected).encode_to_vec();
+            let message = received(&mut frames).await.unwrap();
+            assert_eq!(message[..5], [&[0][..], &(expected.len() as u32).to_be_bytes()].concat());
+            assert!(message[5..] == expected, "{} operations", request.success.len());
         }
     }
 

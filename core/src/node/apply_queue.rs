@@ -53,6 +53,8 @@ pub(crate) struct ApplyQueue {
     /// The command running on another thread, with its branch number.
     offloaded: Option<(u64, Origin)>,
     branches: u64,
+    /// Whether no further entry will be applied.
+    has_ended: bool,
     /// The entries whose prefetch is running.
     prefetching: BTreeSet<Index>,
     /// The last entry that was considered for a prefetch ahead of its turn.
@@ -111,7 +113,7 @@ impl ApplyQueue {
     /// in a crash, it could need the removed member's vote.
     pub(crate) fn is_ready(&self, replica: &Replica, appends: &Appends) -> bool {
         let Some(next) = self.waiting.front().filter(|_| self.offloaded.is_none()) else { return false };
-        if self.prefetching.contains(&next.index) {
+        if self.has_ended || self.prefetching.contains(&next.index) {
             return false;
         }
         replica.may_apply() && (next.kind == EntryKind::Normal || appends.is_change_durable())
@@ -127,6 +129,12 @@ impl ApplyQueue {
         self.postponed = entry.index;
         self.waiting_bytes += entry.data.len();
         self.waiting.push_front(entry);
+    }
+
+    /// Puts back the entry that was just taken, for good.
+    pub(crate) fn end_before(&mut self, entry: LogEntry) {
+        self.postpone(entry);
+        self.has_ended = true;
     }
 
     /// While a prefetch runs, returns each of the entries behind the head once, as far as this slice allows.

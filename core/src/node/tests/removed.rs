@@ -1,7 +1,10 @@
 //! Member removal.
 
+use std::sync::Arc;
+
 use super::*;
 use crate::api::DeleteRangeRequest;
+use crate::feature::Feature;
 use crate::node::condition::Standing;
 use crate::node::raft_types::RaftMessage;
 
@@ -281,4 +284,30 @@ fn a_removed_member_stays_until_the_new_leader_knows_of_the_removal() {
     let status = cluster.members[&removed].node.status();
     assert!(status.condition.standing == Standing::Leaving && status.leader == other);
     assert!(!cluster.events.contains(&(removed, NodeEvent::RemovedSelf)));
+}
+
+/// Simulator seed 452171: the member exited with the advice to start a newer version.
+#[test]
+fn a_removed_member_stops_as_such_before_a_feature_that_it_lacks() {
+    let (mut cluster, leader, older) = TestCluster::settled(3, |_| {});
+    cluster.run(Duration::from_secs(6));
+    for peer in cluster.ids().into_iter().filter(|peer| *peer != leader) {
+        cluster.input(leader, Input::PeerAnnounced { peer, features: Feature::ALL.into() });
+    }
+    cluster.deliver();
+    Arc::make_mut(&mut cluster.member(older).node.replica.config).features.remove(&Feature::Prefixes);
+    let before = cluster.members[&older].node.status().last;
+    cluster.submit(leader, Request::MemberRemove { id: older });
+    cluster.submit(leader, Request::EnableFeature(Feature::Prefixes));
+    cluster.messages.retain(|(_, to, _)| *to == older);
+    cluster.faults.cut.insert((older, leader));
+    cluster.deliver();
+    let node = &mut cluster.member(older).node;
+    let last = node.replica.last_position();
+    assert_eq!(last.index, before + 2);
+    node.replica.consensus.step(RaftMessage::commit_notice(leader, older, last.term, last));
+    cluster.run(Duration::from_millis(100));
+    let status = cluster.members[&older].node.status();
+    assert_eq!((status.committed, status.applied), (last.index, before + 1));
+    assert!(cluster.has_stopped(older));
 }

@@ -66,7 +66,16 @@ impl Node {
     fn apply_slice(&mut self) -> Result<(), Fatal> {
         while let Some(entry) = self.apply_queue.pop(&self.replica, &self.appends) {
             let work_before = work::done();
-            let command = decode(&entry)?;
+            let command = decode(&entry);
+            // The cluster does not ask a removed member before it uses a feature.
+            if self.modes.is_removed()
+                && !command.as_ref().is_ok_and(|it| it.iter().all(|it| self.supports(it)))
+            {
+                self.apply_queue.end_before(entry);
+                self.stop_as_removed();
+                break;
+            }
+            let command = command?;
             // An entry that was prefetched ahead of its turn is checked again, because it may take another branch.
             if let Some(command) = &command
                 && self.apply_queue.may_postpone(entry.index)
@@ -85,6 +94,10 @@ impl Node {
             self.apply_queue.record_cost(entry.data, work::done() - work_before, self.replica.now);
         }
         Ok(())
+    }
+
+    fn supports(&self, command: &Command) -> bool {
+        command.features().all(|feature| self.replica.config.features.contains(&feature))
     }
 
     fn prefetch_waiting(&mut self) -> Result<(), Fatal> {

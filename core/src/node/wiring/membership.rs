@@ -104,7 +104,7 @@ impl Node {
         }
     }
 
-    fn stop_as_removed(&mut self) {
+    pub(super) fn stop_as_removed(&mut self) {
         if self.modes.remove() {
             self.event(NodeEvent::RemovedSelf);
         }

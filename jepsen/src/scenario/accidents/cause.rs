@@ -4,7 +4,7 @@ use std::path::Path;
 use std::{fmt, fs};
 
 use cairn_core::rng::Rng;
-use cairn_harness::{Cluster, Error, Result, TIMEOUT};
+use cairn_harness::{Cluster, Deadline, Error, Result, TIMEOUT};
 
 use crate::control;
 use crate::damage::VICTIM;
@@ -103,6 +103,13 @@ impl Accident {
         // This write is an overwrite, and acknowledged writes follow it.
         let value = data.writes[data.recent + 1].text.clone();
         let victim = &mut cluster.members[VICTIM];
+        if self == Self::LostQuorum {
+            // A follower acknowledges a write that the two others have stored, and no recovery could find that write.
+            let (last, deadline) = (&data.writes[data.writes.len() - 1].text, Deadline::after(TIMEOUT));
+            while !Image::capture(&victim.data_dir).is_ok_and(|image| !image.find(last).is_empty()) {
+                deadline.pause_async("the survivor to store the last write").await?;
+            }
+        }
         if self.victim() == Victim::Stopped || matches!(self, Self::DamagedDatabase(_)) {
             control::terminate(victim).await?;
             data.recent = data.writes.len();

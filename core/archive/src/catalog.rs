@@ -141,6 +141,29 @@ impl Catalog {
         self.timelines.iter().filter_map(before).collect()
     }
 
+    /// Returns the timeline on which a cluster was seen last. After a clone has used the URL, that is not the newest.
+    pub fn last_used(&self) -> Option<Timeline> {
+        let candidates = self.timelines.iter().filter(|info| !self.is_abandoned(info));
+        candidates.max_by_key(|info| info.last_seen()).map(|info| info.timeline)
+    }
+
+    /// Returns whether a timeline has no base, and its cluster has taken all its changes into a later one. The times
+    /// cannot tell, because a clock may have been set back in between.
+    fn is_abandoned(&self, info: &TimelineInfo) -> bool {
+        let Some(end) = info.end.filter(|_| info.periods.is_empty()) else { return false };
+        let continues = |later: &TimelineInfo| {
+            later.timeline.cluster == info.timeline.cluster
+                && later.timeline > info.timeline
+                && !later.is_fork
+                && later.periods.first().is_some_and(|Period { first, .. }| {
+                    first.index >= end.index
+                        && first.term >= end.term
+                        && !end.counters.is_ahead_of(first.counters)
+                })
+        };
+        self.timelines.iter().any(continues)
+    }
+
     /// Returns the `--bump-revision` with which a restored state is ahead of every revision that a client has seen. A
     /// fixed bump would let a second restore go backwards. The bump also covers the timelines that were not selected,
     /// except those whose errors are passed to `skipped`.
@@ -334,5 +357,37 @@ impl TimelineInfo {
             self.problems.push(error.clone());
         }
         result.ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::record::Counters;
+    use cairn_core::types::{Index, Term};
+
+    use super::*;
+
+    /// Returns a timeline without a base that ends at the given index and time.
+    fn timeline(number: u32, index: u32, time: UnixMicros) -> TimelineInfo {
+        let counters = Counters { revision: index.into(), auth_revision: 1, v2_index: 0 };
+        let end = Mark { index: Index(index.into()), term: Term(2), time, earliest: time, counters };
+        TimelineInfo { end: Some(end), ..TimelineInfo::new(Timeline { cluster: 7, number, random: 0 }) }
+    }
+
+    fn with_base(mut info: TimelineInfo) -> TimelineInfo {
+        let (timeline, end) = (info.timeline, info.end.unwrap());
+        info.periods.push(Period { timeline, first: end, last: end, segments: 0..=0, bases: Vec::new() });
+        info
+    }
+
+    #[test]
+    fn a_clock_that_was_set_back_does_not_revive_a_timeline_without_a_base() {
+        let last_used =
+            |later| Catalog { timelines: vec![timeline(1, 50, 900), later] }.last_used().unwrap().number;
+        assert_eq!(last_used(with_base(timeline(2, 60, 100))), 2);
+        // A clone, a state that lacks changes, and one that cannot be restored replace nothing.
+        assert_eq!(last_used(TimelineInfo { is_fork: true, ..with_base(timeline(2, 60, 100)) }), 1);
+        assert_eq!(last_used(with_base(timeline(2, 40, 100))), 1);
+        assert_eq!(last_used(timeline(2, 60, 100)), 1);
     }
 }

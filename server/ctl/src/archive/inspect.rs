@@ -88,8 +88,7 @@ pub(crate) async fn verify(client: &Client, args: &VerifyArgs) -> Outcome {
     let (store, catalog) =
         args.source.open_thoroughly(&args.words.only("backup verify requires exactly one argument")?).await?;
     let newest = catalog.newest_period()?;
-    // After a clone has used the URL, the running cluster's timeline is not the newest, but the one that ends last.
-    let last = catalog.timelines.iter().max_by_key(|info| info.last_seen()).map(|info| info.timeline);
+    let last = catalog.last_used();
     let gaps = warn_of_breaks(&catalog);
     for info in &catalog.timelines {
         let is_current = Some(info.timeline) == last

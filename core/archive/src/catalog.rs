@@ -155,11 +155,10 @@ impl Catalog {
             later.timeline.cluster == info.timeline.cluster
                 && later.timeline > info.timeline
                 && !later.is_fork
-                && later.periods.first().is_some_and(|Period { first, .. }| {
-                    first.index >= end.index
-                        && first.term >= end.term
-                        && !end.counters.is_ahead_of(first.counters)
-                })
+                && later
+                    .periods
+                    .first()
+                    .is_some_and(|next| is_gap(end, next.first) || end.counters == next.first.counters)
         };
         self.timelines.iter().any(continues)
     }
@@ -385,6 +384,7 @@ mod tests {
         let last_used =
             |later| Catalog { timelines: vec![timeline(1, 50, 900), later] }.last_used().unwrap().number;
         assert_eq!(last_used(with_base(timeline(2, 60, 100))), 2);
+        assert_eq!(last_used(with_base(timeline(2, 50, 100))), 2);
         // A clone, a state that lacks changes, and one that cannot be restored replace nothing.
         assert_eq!(last_used(TimelineInfo { is_fork: true, ..with_base(timeline(2, 60, 100)) }), 1);
         assert_eq!(last_used(with_base(timeline(2, 40, 100))), 1);

@@ -273,7 +273,8 @@ pub(crate) fn fill(
     backend.commit(&small)?;
 
     let scratch = directory.join("import.tmp");
-    let (file, _) = BackendFile::for_copy(&scratch).map_err(|error| Fatal::io(scratch.display(), &error))?;
+    // The file is never synced, so most of it never reaches the disk.
+    let (file, _) = BackendFile::open(&scratch).map_err(|error| Fatal::io(scratch.display(), &error))?;
     // Unlink the file now, so that its space is freed however the import ends.
     fs::remove_file(&scratch).map_err(|error| Fatal::io(scratch.display(), &error))?;
     let import = Import::new(backend, file);

@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, ReadBuf};
 
 use super::slots::Slot;
 
@@ -34,7 +34,7 @@ impl<S> Backpressure<S> {
         Self { stream, blocked: None, reader: None, _slot: slot }
     }
 
-    fn wrote<T>(&mut self, written: Poll<T>) -> Poll<T> {
+    fn wrote<T>(&mut self, _: &[io::IoSlice<'_>], written: &Poll<T>) {
         match written {
             Poll::Pending => self.blocked = Some(self.blocked.unwrap_or(0)),
             Poll::Ready(_) => {
@@ -44,7 +44,6 @@ impl<S> Backpressure<S> {
                 }
             }
         }
-        written
     }
 }
 
@@ -63,35 +62,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for Backpressure<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Backpressure<S> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let this = self.get_mut();
-        let written = Pin::new(&mut this.stream).poll_write(cx, bytes);
-        this.wrote(written)
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let this = self.get_mut();
-        let written = Pin::new(&mut this.stream).poll_write_vectored(cx, parts);
-        this.wrote(written)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_shutdown(cx)
-    }
-}
+cairn_client::forward_async_write!(Backpressure, Self::wrote, |this: &mut Self, cx| Pin::new(
+    &mut this.stream
+)
+.poll_flush(cx));
 
 #[cfg(test)]
 mod tests {

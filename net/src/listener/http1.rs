@@ -49,11 +49,10 @@ impl<S> LenientStream<S> {
         Self { stream, slot, line: Line::Start, held: Vec::new(), is_unanswered: false, linger: None }
     }
 
-    fn wrote<T>(&mut self, written: Poll<T>) -> Poll<T> {
+    fn wrote<T>(&mut self, _: &[io::IoSlice<'_>], written: &Poll<T>) {
         if let (Some(linger), true) = (&mut self.linger, written.is_ready()) {
             linger.as_mut().reset(tokio::time::Instant::now() + LINGER);
         }
-        written
     }
 }
 
@@ -118,43 +117,20 @@ impl<S: AsyncRead + Unpin> AsyncRead for LenientStream<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for LenientStream<S> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let this = self.get_mut();
-        let written = Pin::new(&mut this.stream).poll_write(cx, bytes);
-        this.wrote(written)
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let this = self.get_mut();
-        let written = Pin::new(&mut this.stream).poll_write_vectored(cx, parts);
-        this.wrote(written)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let this = self.get_mut();
-        ready!(Pin::new(&mut this.stream).poll_flush(cx))?;
-        if this.slot.as_ref().is_some_and(|slot| !slot.is_busy()) {
-            this.is_unanswered = false;
-            if this.linger.take().is_some() {
+impl<S: AsyncWrite + Unpin> LenientStream<S> {
+    fn flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        if self.slot.as_ref().is_some_and(|slot| !slot.is_busy()) {
+            self.is_unanswered = false;
+            if self.linger.take().is_some() {
                 cx.waker().wake_by_ref();
             }
         }
         Poll::Ready(Ok(()))
     }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_shutdown(cx)
-    }
 }
+
+cairn_client::forward_async_write!(LenientStream, Self::wrote, Self::flush);
 
 #[cfg(test)]
 mod tests {

@@ -138,6 +138,21 @@ impl<S> PingLimited<S> {
 }
 
 impl<S: AsyncWrite + Unpin> PingLimited<S> {
+    fn wrote(&mut self, parts: &[io::IoSlice<'_>], written: &Poll<io::Result<usize>>) {
+        let (Some(tracker), &Poll::Ready(Ok(mut left))) = (&mut self.tracker, written) else { return };
+        for part in parts {
+            let written = left.min(part.len());
+            tracker.record_sent(&part[..written]);
+            left -= written;
+        }
+    }
+
+    /// hyper flushes after it has written all its frames, including the acknowledgement of the last ping.
+    fn flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_goaway(cx))?;
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
     /// Writes a pending GOAWAY at the next frame boundary, and then fails the connection.
     fn poll_goaway(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Some(tracker) = &mut self.tracker else { return Poll::Ready(Ok(())) };
@@ -165,49 +180,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PingLimited<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for PingLimited<S> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let this = self.get_mut();
-        let count = ready!(Pin::new(&mut this.stream).poll_write(cx, bytes))?;
-        if let Some(tracker) = &mut this.tracker {
-            tracker.record_sent(&bytes[..count]);
-        }
-        Poll::Ready(Ok(count))
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let this = self.get_mut();
-        let count = ready!(Pin::new(&mut this.stream).poll_write_vectored(cx, parts))?;
-        if let Some(tracker) = &mut this.tracker {
-            let mut left = count;
-            for part in parts {
-                let written = left.min(part.len());
-                tracker.record_sent(&part[..written]);
-                left -= written;
-            }
-        }
-        Poll::Ready(Ok(count))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    /// hyper flushes after it has written all its frames, including the acknowledgement of the last ping.
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let this = self.get_mut();
-        ready!(this.poll_goaway(cx))?;
-        Pin::new(&mut this.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_shutdown(cx)
-    }
-}
+cairn_client::forward_async_write!(PingLimited, Self::wrote, Self::flush);
 
 #[cfg(test)]
 mod tests {

@@ -65,6 +65,11 @@ macro_rules! errors {
                 }
             }
 
+            /// Returns whether the message has no variable part.
+            pub fn has_fixed_text(&self) -> bool {
+                matches!(self, $(Self::$name)|* $(| Self::$new)*)
+            }
+
             /// Returns the error that has exactly this message, or [`Self::Other`].
             pub fn from_message(message: &str) -> Self {
                 match message {

@@ -1,6 +1,7 @@
 //! Follows a key prefix on the local member, as a [`Source`] for [`cairn_client::follow`].
 
 use bytes::Bytes;
+use cairn_client::convert;
 use cairn_client::follow::{Change, Row, Source, follow};
 use cairn_core::api::{RangeRequest, Request, ResponseBody, WatchCreateRequest};
 use cairn_core::error::Error;
@@ -11,7 +12,6 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::admit::WatchStream;
-use crate::convert;
 use crate::dispatch::Dispatcher;
 
 /// Follows a prefix on the local member, without permission checks. Returns when the receiver is dropped.

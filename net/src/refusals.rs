@@ -16,18 +16,16 @@ const HTTP_APIS: [&str; 4] = ["/v2/", "/v3/", "/v3alpha/", "/v3beta/"];
 
 /// Announces the error of a call, unless the call was cancelled, has timed out, or has found the member unavailable.
 pub(crate) fn call(status: &Status, remote: Option<SocketAddr>) {
-    let code = status.code();
-    if matches!(code, Code::Ok | Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable) {
-        return;
+    if !matches!(status.code(), Code::Ok | Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable) {
+        request(&reason(status), remote);
     }
-    let error = match Error::from_message(status.message()) {
-        Error::Other(text) if text.starts_with("grpc: received message") => {
-            Error::RequestTooLarge.to_string()
-        }
-        Error::Other(_) => format!("an error with the code {code:?}"),
-        known => known.to_string(),
-    };
-    request(&error, remote);
+}
+
+fn reason(status: &Status) -> String {
+    match std::error::Error::source(status).and_then(|cause| cause.downcast_ref::<Error>()) {
+        Some(error) if error.has_fixed_text() => error.to_string(),
+        _ => format!("an error with the code {:?}", status.code()),
+    }
 }
 
 /// Announces a watcher that the member cancels with an error. Returns whether `response` is such a cancellation.
@@ -35,8 +33,8 @@ pub(crate) fn watcher(response: &WatchResponse) -> bool {
     if !response.canceled {
         return false;
     }
-    let error = match Error::from_message(response.cancel_reason.rsplit("desc = ").next().unwrap_or_default())
-    {
+    // A peer may have served the stream, and sends the reason as a client gets it.
+    let error = match cairn_client::error::parse(&response.cancel_reason) {
         _ if response.compact_revision > 0 => Error::Compacted,
         Error::Other(_) => return false,
         known => known,
@@ -70,4 +68,18 @@ pub(crate) fn connection(endpoint: &str, error: &str, remote: Option<SocketAddr>
 /// Returns the prefix of the HTTP API to which `path` belongs.
 pub(crate) fn http_api(path: &str) -> Option<&'static str> {
     HTTP_APIS.into_iter().find(|prefix| path.starts_with(prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::convert;
+
+    #[test]
+    fn a_reason_never_quotes_the_client() {
+        assert_eq!(reason(&convert::status(Error::PermissionDenied)), "etcdserver: permission denied");
+        for status in [convert::status(Error::Other("secret".to_owned())), Status::unknown("secret")] {
+            assert_eq!(reason(&status), "an error with the code Unknown");
+        }
+    }
 }

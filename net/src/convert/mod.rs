@@ -17,10 +17,12 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::Header;
-
-pub use cairn_client::convert::{read_status, status};
+use cairn_core::error::Error;
+use tonic::Status;
 
 pub(crate) use self::auth::{permission, wire_permission};
 pub use self::cluster::{member, members};
@@ -32,6 +34,22 @@ pub use self::lease::leases;
 pub use self::maintenance::{alarm_members, alarm_request, status_response};
 pub use self::migration::{migration_op, migration_status};
 pub use self::watch::{event, watch_create_request, watch_response_flags};
+
+/// Returns the status that a member sends for `error`.
+pub(crate) fn status(error: Error) -> Status {
+    caused_by(cairn_client::convert::status(error.clone()), error)
+}
+
+/// Like [`status`], but a referral names its reason.
+pub(crate) fn read_status(error: Error) -> Status {
+    caused_by(cairn_client::convert::read_status(error.clone()), error)
+}
+
+/// Attaches the error behind a status, so that the later stages need not read the status's text. No client gets it.
+pub(crate) fn caused_by(mut status: Status, error: Error) -> Status {
+    status.set_source(Arc::new(error));
+    status
+}
 
 /// Converts a response header to its protobuf message.
 pub fn header(header: Header) -> pb::ResponseHeader {

@@ -117,7 +117,7 @@ impl Stream for Responses {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         match &mut self.get_mut().content {
             Content::Message(bytes) => Poll::Ready((!bytes.is_empty()).then(|| Ok(std::mem::take(bytes)))),
-            Content::Rows(frames) => frames.poll_next(context).map_err(Status::unavailable),
+            Content::Rows(frames) => frames.poll_next(context).map_err(Status::from),
             Content::Stream(chunks) => chunks.poll_next_unpin(context).map_ok(|chunk| chunk.bytes),
         }
     }

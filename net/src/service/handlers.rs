@@ -110,7 +110,13 @@ impl Call {
         let Requests::One(request) = self.requests else {
             panic!("the method's row gives it a stream of requests")
         };
-        Ok(handler(self.member, nesting::decode(request)?).map(|answer| answer?.encode()).boxed())
+        let request = nesting::decode(request).map_err(|error| match error {
+            nesting::Undecodable::TxnTooDeep => {
+                crate::convert::caused_by(error.into(), cairn_core::error::Error::TooManyOps)
+            }
+            error => error.into(),
+        })?;
+        Ok(handler(self.member, request).map(|answer| answer?.encode()).boxed())
     }
 
     /// Starts the handler of a method with a stream of requests.

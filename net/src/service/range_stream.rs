@@ -89,8 +89,7 @@ pub(super) fn split(member: &Member, header: Header, whole: RangeResponse) -> Ve
 pub(super) fn from_frames(header: Header, frames: RowFrames) -> impl Stream<Item = Chunk> {
     let fields = frames.into_fields().try_filter(|fields| future::ready(!fields.is_empty()));
     fields.map(move |fields| {
-        let fields = fields.map_err(Status::unavailable)?;
-        let rows = pb::RangeResponse::decode(fields).map_err(|error| Status::internal(error.to_string()))?;
+        let rows = pb::RangeResponse::decode(fields?).map_err(|error| Status::internal(error.to_string()))?;
         let header = (rows.count != 0).then(|| convert::header(header));
         Ok(RangeStreamResponse { range_response: Some(pb::RangeResponse { header, ..rows }) })
     })

@@ -47,7 +47,7 @@ const REPETITION_TIME: Duration = Duration::from_secs(5);
 pub(super) fn status(error: Error) -> Status {
     match error {
         Error::Referred(_) => convert::status(error),
-        _ => Status::unknown(error.to_string()),
+        _ => convert::caused_by(Status::unknown(error.to_string()), error),
     }
 }
 

@@ -8,10 +8,12 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
 use cairn_client::method::Kind;
+use cairn_core::error::Error;
 use flate2::bufread::MultiGzDecoder;
 use futures::{Stream, StreamExt as _};
 use tonic::{Code, Status};
 
+use crate::convert;
 use crate::respond::framing::PREFIX_BYTES;
 
 /// Why a message cannot be read.
@@ -38,7 +40,7 @@ impl From<MessageError> for Status {
         let text = error.to_string();
         match error {
             MessageError::TooLarge { .. } | MessageError::TooLargeUnpacked { .. } => {
-                Self::resource_exhausted(text)
+                convert::caused_by(Self::resource_exhausted(text), Error::RequestTooLarge)
             }
             MessageError::UnknownEncoding(_) => Self::unimplemented(text),
             MessageError::NoEncoding | MessageError::UnknownFlag(_) | MessageError::Undecodable(_) => {

@@ -118,7 +118,7 @@ impl Services {
 /// Creates the authenticator, which the services share with the event loop.
 pub(super) fn authenticator(config: &Config) -> Result<Arc<Authenticator>, String> {
     Ok(Arc::new(Authenticator::new(AuthOptions {
-        jwt: config.jwt.clone().map(Jwt::open).transpose()?,
+        jwt: config.jwt.clone().map(Jwt::open).transpose().map_err(|error| error.to_string())?,
         token_ttl: config.auth_token_ttl,
         bcrypt_cost: config.bcrypt_cost,
         certificate_names: config.certificate_names,
@@ -150,7 +150,8 @@ fn audit_log(config: &Config, metrics: &Arc<Metrics>) -> Result<Option<Arc<dyn A
 
 /// Creates the receivers of slow calls and of traces.
 fn reports(config: &Config, metrics: &Arc<Metrics>) -> Result<(Reports, Option<Exporter>), String> {
-    let (tracer, exporter) = config.tracing.as_ref().map(Tracer::new).transpose()?.unzip();
+    let (tracer, exporter) =
+        config.tracing.as_ref().map(Tracer::new).transpose().map_err(|error| error.to_string())?.unzip();
     if let Some(tracer) = &tracer {
         tracing::info!("distributed tracing setup enabled");
         metrics.track_tracer(tracer.clone());

@@ -88,7 +88,10 @@ impl Report {
             self.check_file("audit log", path);
         }
         if let Some(jwt) = config.jwt.clone() {
-            self.check("the keys for JWT tokens are usable", Jwt::open(jwt));
+            self.check(
+                "the keys for JWT tokens are usable",
+                Jwt::open(jwt).map_err(|error| error.to_string()),
+            );
         }
         self.check_certificates(config, dir)
     }

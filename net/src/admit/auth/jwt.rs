@@ -20,13 +20,31 @@ use aws_lc_rs::signature::{
 };
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use cairn_client::tls::Pem;
+use cairn_client::tls::{Pem, PemError};
 use cairn_core::api::Secret;
 use cairn_core::error::Error;
 use serde::{Deserialize, Serialize};
 
 /// The size of the cache of verified tokens. Checking a signature takes longer than a get.
 const VERIFIED_MAX: usize = 4096;
+
+/// Why the options or the keys are unusable. The messages begin as etcd's do.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum JwtError {
+    #[error("auth: invalid auth options")]
+    Options,
+    #[error("auth: missing key data")]
+    NoKey,
+    #[error("auth: missing key data: {} is empty", .0.display())]
+    EmptyFile(PathBuf),
+    #[error("auth: the {0} key in {file} cannot be read", file = .1.display())]
+    Unreadable(&'static str, PathBuf),
+    #[error("auth: the {0} key in {file} cannot be read: {2}", file = .1.display())]
+    Malformed(&'static str, PathBuf, PemError),
+    #[error("auth: public and private keys don't match")]
+    Mismatch,
+}
 
 /// The options of `--auth-token=jwt,...`.
 #[derive(Clone, Debug)]
@@ -167,8 +185,8 @@ impl Jwt {
     ///
     /// # Errors
     /// An option or a key is missing or invalid. The message is etcd's.
-    pub fn open(options: JwtOptions) -> Result<Self, String> {
-        let method = Method::named(&options.method).ok_or("auth: invalid auth options")?;
+    pub fn open(options: JwtOptions) -> Result<Self, JwtError> {
+        let method = Method::named(&options.method).ok_or(JwtError::Options)?;
         let keys = read_keys(method, &options, read_files(&options)?)?;
         Ok(Self { options, method, keys: RwLock::new(keys) })
     }
@@ -186,7 +204,7 @@ impl Jwt {
                 drop(current);
                 tracing::info!("reloaded the JWT keys");
             }
-            Err(error) => tracing::warn!(error, "the changed JWT keys are invalid; keeping the old keys"),
+            Err(error) => tracing::warn!(%error, "the changed JWT keys are invalid; keeping the old keys"),
         }
     }
 
@@ -263,16 +281,14 @@ fn read_token(token: &str, method: &str, verifier: &Verifier) -> Option<Claims> 
 }
 
 /// Reads the private and the public key file. A file that is not configured reads as empty.
-fn read_files(options: &JwtOptions) -> Result<Vec<Vec<u8>>, String> {
+fn read_files(options: &JwtOptions) -> Result<Vec<Vec<u8>>, JwtError> {
     let read = |file: &Option<PathBuf>| match file {
         Some(file) => match std::fs::read(file) {
             // A file that is being rewritten must not pass for a key that is not configured.
-            Ok(bytes) if bytes.is_empty() => {
-                Err(format!("auth: missing key data: {} is empty", file.display()))
-            }
+            Ok(bytes) if bytes.is_empty() => Err(JwtError::EmptyFile(file.clone())),
             read => read.map_err(|error| {
                 tracing::error!(file = %file.display(), %error, "problem loading JWT options");
-                "auth: invalid auth options".to_owned()
+                JwtError::Options
             }),
         },
         None => Ok(Vec::new()),
@@ -280,19 +296,18 @@ fn read_files(options: &JwtOptions) -> Result<Vec<Vec<u8>>, String> {
     Ok(vec![read(&options.private_key)?, read(&options.public_key)?])
 }
 
-fn read_keys(method: Method, options: &JwtOptions, files: Vec<Vec<u8>>) -> Result<Keys, String> {
+fn read_keys(method: Method, options: &JwtOptions, files: Vec<Vec<u8>>) -> Result<Keys, JwtError> {
     let (private, public) = (&files[0], &files[1]);
-    let rejected = |what: &str| {
-        let file = if what == "private" { &options.private_key } else { &options.public_key };
-        format!("auth: the {what} key in {} cannot be read", file.clone().unwrap_or_default().display())
+    let file = |what| {
+        if what == "private" { &options.private_key } else { &options.public_key }.clone().unwrap_or_default()
     };
-    let parse = |what, pem| Pem::parse(pem).map_err(|error| format!("{}: {error}", rejected(what)));
-    let missing = || "auth: missing key data".to_owned();
+    let rejected = |what| JwtError::Unreadable(what, file(what));
+    let parse = |what, pem| Pem::parse(pem).map_err(|error| JwtError::Malformed(what, file(what), error));
     let signer = match method {
         Method::Hmac(algorithm) if !private.is_empty() => {
             Some(Signer::Hmac(hmac::Key::new(algorithm, private)))
         }
-        Method::Hmac(_) => return Err(missing()),
+        Method::Hmac(_) => return Err(JwtError::NoKey),
         _ if private.is_empty() => None,
         _ => Some(read_private(method, parse("private", private)?).ok_or_else(|| rejected("private"))?),
     };
@@ -324,10 +339,10 @@ fn read_keys(method: Method, options: &JwtOptions, files: Vec<Vec<u8>>) -> Resul
     if let (Some(signer), Some(given)) = (&signer, &given) {
         let probe = b"the two keys are one pair";
         if !signer.sign(probe).is_some_and(|signature| given.verify(probe, &signature)) {
-            return Err("auth: public and private keys don't match".to_owned());
+            return Err(JwtError::Mismatch);
         }
     }
-    let verifier = given.or(own).ok_or_else(missing)?;
+    let verifier = given.or(own).ok_or(JwtError::NoKey)?;
     Ok(Keys { signer, verifier, files, generation: 0, verified: HashMap::new() })
 }
 

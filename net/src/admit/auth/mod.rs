@@ -28,7 +28,7 @@ use cairn_core::node::AuthUpdate;
 use crate::dispatch::Dispatcher;
 use crate::respond::reply::{Reply, unexpected_reply};
 pub(crate) use credentials::{Credentials, basic};
-pub use jwt::{Jwt, JwtOptions};
+pub use jwt::{Jwt, JwtError, JwtOptions};
 pub(crate) use password::Passwords;
 use simple::{Lookup, SimpleTokens};
 

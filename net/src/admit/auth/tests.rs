@@ -60,9 +60,9 @@ fn every_method_signs_and_verifies() {
         tokens.push((method, token.0));
     }
     let mismatch = Jwt::open(options("ES256", at("256.key"), at("384.pub"))).unwrap_err();
-    assert_eq!(mismatch, "auth: public and private keys don't match");
-    assert_eq!(Jwt::open(options("RS256", None, None)).unwrap_err(), "auth: missing key data");
-    assert_eq!(Jwt::open(options("none", None, None)).unwrap_err(), "auth: invalid auth options");
+    assert_eq!(mismatch.to_string(), "auth: public and private keys don't match");
+    assert_eq!(Jwt::open(options("RS256", None, None)).unwrap_err().to_string(), "auth: missing key data");
+    assert_eq!(Jwt::open(options("none", None, None)).unwrap_err().to_string(), "auth: invalid auth options");
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn an_empty_or_cut_key_file_fails_a_start_and_changes_no_running_member() {
     let (jwt, whole) = (open().unwrap(), std::fs::read_to_string(&private).unwrap());
     for (text, reason) in [(String::new(), "is empty"), (format!("{whole}{}", &whole[..40]), "is cut off")] {
         std::fs::write(&private, text).unwrap();
-        assert!(open().unwrap_err().contains(reason), "{reason}");
+        assert!(open().unwrap_err().to_string().contains(reason), "{reason}");
         jwt.reload();
         assert!(jwt.verify(&jwt.sign("ann", 7).unwrap().0).is_some());
     }

@@ -136,7 +136,7 @@ impl RowFrames {
     }
 
     /// Returns the frames without the prefix and the header. Each of them can be decoded as a response.
-    pub(crate) fn into_fields(mut self) -> impl Stream<Item = Result<Bytes, String>> {
+    pub(crate) fn into_fields(mut self) -> impl Stream<Item = Result<Bytes, Unread>> {
         stream::poll_fn(move |context| {
             let mut frame = ready!(self.poll_next(context));
             if let Some(Ok(bytes)) = &mut frame {
@@ -162,7 +162,7 @@ impl RowFrames {
     }
 
     /// Polls for the next frame. Yields `None` at the end, or an error if the writer stopped early.
-    pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, String>>> {
+    pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Unread>>> {
         if self.waiting.is_none() {
             self.waiting = ready!(self.frames.poll_recv(context));
         }
@@ -175,8 +175,19 @@ impl RowFrames {
                 Some(Ok(part.take()))
             }
             None if self.missing == 0 => None,
-            None => Some(Err(format!("{} bytes of the response could not be read", self.missing))),
+            None => Some(Err(Unread(self.missing))),
         })
+    }
+}
+
+/// The writer of a response has stopped this many bytes before its end.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} bytes of the response could not be read")]
+pub(crate) struct Unread(usize);
+
+impl From<Unread> for tonic::Status {
+    fn from(error: Unread) -> Self {
+        Self::unavailable(error.to_string())
     }
 }
 
@@ -424,7 +435,7 @@ mod tests {
         convert::range_response(HEADER, response).encode_to_vec()
     }
 
-    async fn received(frames: &mut RowFrames) -> Result<Vec<u8>, String> {
+    async fn received(frames: &mut RowFrames) -> Result<Vec<u8>, Unread> {
         let mut bytes = Vec::new();
         while let Some(frame) = poll_fn(|context| frames.poll_next(context)).await {
             bytes.extend_from_slice(&frame?);
@@ -595,7 +606,7 @@ mod tests {
         let selected = view.select(&all, None).unwrap().unwrap().unwrap();
         let (mut frames, writer) = lay_out(HEADER, &selected);
         drop(writer);
-        let error = received(&mut frames).await.unwrap_err();
+        let error = received(&mut frames).await.unwrap_err().to_string();
         assert!(error.ends_with("bytes of the response could not be read"), "{error}");
     }
 

@@ -42,14 +42,19 @@ pub struct Exporter {
     warned: Option<Instant>,
 }
 
+/// An address at which no collector can listen.
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?} is not a valid collector address")]
+pub struct InvalidCollector(String);
+
 impl Exporter {
     pub(super) fn new(
         options: &TraceOptions,
         traces: mpsc::Receiver<Vec<Span>>,
         tracer: Weak<Shared>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, InvalidCollector> {
         Target::parse(&format!("http://{}", options.address))
-            .map_err(|_| format!("{:?} is not a valid collector address", options.address))?;
+            .map_err(|_| InvalidCollector(options.address.clone()))?;
         let named = [("service.instance.id", &options.instance_id), ("service.name", &options.service_name)];
         let attributes = named.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| {
             let value = Some(Value::StringValue(value.clone()));

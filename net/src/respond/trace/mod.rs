@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 
 use crate::respond::call_report::Report;
 
-pub use export::Exporter;
+pub use export::{Exporter, InvalidCollector};
 
 /// The maximum number of traces queued for the collector.
 const QUEUE_MAX: usize = 2048;
@@ -63,7 +63,7 @@ impl Tracer {
     ///
     /// # Errors
     /// The collector's address is invalid.
-    pub fn new(options: &TraceOptions) -> Result<(Self, Exporter), String> {
+    pub fn new(options: &TraceOptions) -> Result<(Self, Exporter), InvalidCollector> {
         let (traces, queue) = mpsc::channel(QUEUE_MAX);
         let shared = Shared { sampling_rate: options.sampling_rate, traces, dropped: AtomicU64::new(0) };
         let tracer = Self(Arc::new(shared));

@@ -36,6 +36,13 @@ pub(super) enum ParseError {
     Invalid(Failure),
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("unknown value {value} for enum {of}")]
+struct UnknownEnumValue {
+    value: Value,
+    of: String,
+}
+
 /// Returns the definition of a method.
 pub(super) fn descriptor(method: Method) -> MethodDescriptor {
     let service = POOL.get_service_by_name(method.row().service);
@@ -66,7 +73,7 @@ pub(super) fn first<'a>(
     let has_escapes = document.contains('\\');
     if has_escapes || has_enumerations(&method.input(), &mut Vec::new()) {
         let mut value = serde_json::from_str(&document).map_err(malformed)?;
-        normalize(&method.input(), &mut value).map_err(invalid)?;
+        normalize(&method.input(), &mut value).map_err(|error| invalid(error.to_string()))?;
         if has_escapes {
             document = Cow::Owned(value.to_string());
         }
@@ -135,7 +142,7 @@ fn has_enumerations(message: &MessageDescriptor, seen: &mut Vec<MessageDescripto
 /// Removes the line ends that base64 encoders insert, and rejects unknown enum names. The mapping would
 /// substitute the default value for such a name, and the request would then sort or compare differently from
 /// what the client intended.
-fn normalize(message: &MessageDescriptor, document: &mut Value) -> Result<(), String> {
+fn normalize(message: &MessageDescriptor, document: &mut Value) -> Result<(), UnknownEnumValue> {
     for (name, value) in document.as_object_mut().into_iter().flatten() {
         let Some(field) = message.fields().find(|field| field.name() == name || field.json_name() == name)
         else {
@@ -153,10 +160,10 @@ fn normalize(message: &MessageDescriptor, document: &mut Value) -> Result<(), St
                 (Kind::Enum(of), Value::String(name)) if of.get_value_by_name(name).is_none() => {
                     let package = of.package_name();
                     let within = of.full_name()[package.len()..].trim_start_matches('.').replace('.', "_");
-                    return Err(format!(
-                        "unknown value {} for enum {package}.{within}",
-                        Value::from(name.as_str())
-                    ));
+                    return Err(UnknownEnumValue {
+                        value: name.as_str().into(),
+                        of: format!("{package}.{within}"),
+                    });
                 }
                 (Kind::Message(of), value) => normalize(&of, value)?,
                 _ => {}

@@ -7,7 +7,7 @@ use aws_lc_rs::hmac;
 use aws_lc_rs::signature::Ed25519KeyPair;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use cairn_net::admit::auth::{Jwt, JwtOptions};
+use cairn_net::admit::auth::{Jwt, JwtError, JwtOptions};
 
 use super::Format;
 use super::input::{join, split};
@@ -27,7 +27,7 @@ const CLAIMS: &[u8] = br#"{"exp":9.9e10,"nbf":1,"revision":3,"username":"us\u00e
 static HMAC: LazyLock<Jwt> = LazyLock::new(|| open("HS256", SECRET, true).unwrap());
 static VALID: LazyLock<String> = LazyLock::new(|| sign(HEADER, CLAIMS));
 
-fn open(method: &str, key: &[u8], private: bool) -> Result<Jwt, String> {
+fn open(method: &str, key: &[u8], private: bool) -> Result<Jwt, JwtError> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, key).unwrap();
     let path = Some(file.path().to_owned());

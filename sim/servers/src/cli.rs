@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_sim::parallel::map_in_parallel;
 use cairn_sim::time::SECOND;
-use clap::{Args, Parser, Subcommand, value_parser};
+use clap::{Args, Parser, Subcommand, ValueEnum as _, value_parser};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
 
 use crate::judge::Excuse;
 use crate::pairs::{self, Pairs};
-use crate::programs::Programs;
+use crate::programs::{Programs, Server};
 use crate::report::Report;
 use crate::run::{Verbosity, run};
 
@@ -41,6 +41,9 @@ struct Cli {
     /// Server of etcd 3.4, with which some seeds compare Cairn.
     #[arg(long, global = true)]
     old_etcd: Option<PathBuf>,
+    /// Runs only this server, under the settings and the events that both servers support.
+    #[arg(long, global = true, value_enum, requires_if("etcd", "etcd"))]
+    only: Option<Server>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -124,6 +127,7 @@ fn execute(cli: Cli) -> Result<bool, String> {
         previous,
         etcd,
         old_etcd: absolute(cli.old_etcd)?,
+        only: cli.only,
         ..Programs::find(absolute(cli.programs)?)?
     };
     programs.check()?;
@@ -173,6 +177,9 @@ fn summarize(reports: &[Report], programs: &Programs, cpu_seconds: i64) -> bool 
     print_demands(reports);
     if failures > 0 {
         println!("Replay a seed with the same programs: cargo servers run SEED --show logs");
+    }
+    if programs.only.is_some() {
+        return failures == 0;
     }
     let reached: Pairs = reports.iter().flat_map(|report| report.pairs.iter().copied()).collect();
     let possible = pairs::possible(programs);
@@ -231,6 +238,8 @@ fn check(seeds: &Seeds, programs: &Programs) -> bool {
         ] {
             command.args(path.iter().flat_map(|path| [flag.as_ref(), path.as_os_str()]));
         }
+        let only = programs.only.and_then(|server| server.to_possible_value());
+        command.args(only.map(|server| format!("--only={}", server.get_name())));
         let second = command
             .output()
             .map_or_else(|error| error.to_string(), |output| String::from_utf8_lossy(&output.stdout).into());

@@ -15,6 +15,6 @@ mod programs;
 mod report;
 mod run;
 
-pub use self::programs::{Programs, is_etcd_database};
+pub use self::programs::{Programs, Server, is_etcd_database};
 pub use self::report::{Audits, Report};
 pub use self::run::{Verbosity, run};

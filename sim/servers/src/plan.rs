@@ -11,7 +11,7 @@ use cairn_sim::fault::Fault;
 use cairn_sim::random::{choose, pick};
 use cairn_sim::time::{Latency, MS};
 
-use crate::programs::Programs;
+use crate::programs::{Programs, Server};
 
 /// The time between two scheduled backups.
 pub(crate) const BACKUP_SECONDS: u64 = 8;
@@ -170,6 +170,11 @@ impl Setting {
             _ => 4,
         }
     }
+
+    /// Returns whether etcd has the setting too, and needs no program of Cairn for it.
+    fn is_common(self) -> bool {
+        matches!(self, Self::Auth | Self::Tls | Self::WalDir | Self::Leases | Self::FullSize)
+    }
 }
 
 impl Recovery {
@@ -187,6 +192,16 @@ impl Event {
             .chain(Action::ALL.iter().copied().map(Self::Action))
             .chain(Recovery::ALL.iter().copied().map(Self::Recovery))
             .chain([Self::Accident])
+    }
+
+    /// Returns whether etcd promises to survive the event, and gets it in the same way as Cairn.
+    fn is_common(self) -> bool {
+        match self {
+            Self::Fault(Fault::RestartStorm) => false,
+            Self::Fault(Fault::SlowDisk | Fault::StuckDisk)
+            | Self::Action(Action::Restart | Action::Flood) => true,
+            _ => matches!(self.group(), Group::Kill | Group::Delay | Group::Network),
+        }
     }
 
     fn group(self) -> Group {
@@ -267,15 +282,19 @@ pub(crate) struct Plan {
 impl Plan {
     pub(crate) fn draw(seed: u64, programs: &Programs) -> Self {
         let rng = &mut Rng::derive(seed, &[0x91a4]);
-        let is_etcd_old = seed % 8 == 3 && programs.old_etcd.is_some();
-        let is_comparison = is_etcd_old || seed % 8 == 2 && programs.etcd.is_some();
-        let origin = match seed % 8 {
+        // A run of only one server is an ordinary run, whatever its seed.
+        let kind = if programs.only.is_some() { 7 } else { seed % 8 };
+        let is_etcd_old = kind == 3 && programs.old_etcd.is_some();
+        let is_comparison = is_etcd_old || kind == 2 && programs.etcd.is_some();
+        let origin = match kind {
+            _ if programs.only == Some(Server::Etcd) => Release::Etcd,
             0 if programs.previous.is_some() => Release::Previous,
             1 if programs.etcd.is_some() => Release::Etcd,
             _ if is_comparison => Release::Etcd,
             _ => Release::Current,
         };
         let is_drawn = |setting: &Setting| match setting {
+            _ if programs.only.is_some() && !setting.is_common() => false,
             _ if !is_comparison => rng.chance(1, setting.rarity()),
             Setting::Auth => rng.chance(3, 4),
             Setting::V2 => is_etcd_old && rng.chance(1, 4),
@@ -301,7 +320,7 @@ impl Plan {
         let workload = Options::draw(seed, 0);
         let snapshot_count = pick(rng, &[5, 20, SNAPSHOT_COUNT_MAX]);
         let [flags, cairn_flags] = draw_flags(rng, &settings, election_ms, snapshot_count, is_etcd_old);
-        let spares_majority = seed % 8 == 4;
+        let spares_majority = kind == 4;
         let sizes: &[usize] = if spares_majority { &[3, 3, 5] } else { &[1, 2, 3, 3, 3, 3, 3, 5] };
         Self {
             voters: pick(rng, sizes),
@@ -325,7 +344,7 @@ impl Plan {
             conditions,
             latency_max: pick(rng, &[1, 1, 5]) * MS,
             workload: Options { value_bytes: workload.value_bytes.min(3000), ..workload },
-            weights: draw_weights(rng),
+            weights: draw_weights(rng, programs.only.is_some()),
             settings,
         }
     }
@@ -345,12 +364,13 @@ impl Plan {
 }
 
 /// Omits a third of the groups and a third of the events, which makes rare combinations of the others more likely.
-fn draw_weights(rng: &mut Rng) -> Vec<u64> {
+fn draw_weights(rng: &mut Rng, only_common: bool) -> Vec<u64> {
     let draw = |group: &Group| (*group, (1 + rng.below(group.weight_max())) * u64::from(rng.chance(2, 3)));
     let groups = BTreeMap::from_iter(Group::ALL.iter().map(draw));
     let size = |group| Event::all().filter(|event| event.group() == group).count() as u64;
     let weight = |event: Event| 1000 * groups[&event.group()] / size(event.group());
-    Event::all().map(|event| weight(event) * u64::from(rng.chance(2, 3))).collect()
+    let is_allowed = |event: Event| !only_common || event.is_common();
+    Event::all().map(|event| weight(event) * u64::from(rng.chance(2, 3) && is_allowed(event))).collect()
 }
 
 /// Returns the flags of both programs, and those of Cairn alone.

@@ -18,8 +18,19 @@ pub struct Programs {
     pub etcd: Option<PathBuf>,
     /// The server of etcd 3.4.
     pub old_etcd: Option<PathBuf>,
+    /// The server that every member runs, under the settings and the events that both servers support.
+    pub only: Option<Server>,
     /// The variables of all processes.
     pub env: Vec<(String, String)>,
+}
+
+/// One of the two servers that can run the same seeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Server {
+    /// This release.
+    Cairn,
+    /// The server of `--etcd`.
+    Etcd,
 }
 
 impl Programs {
@@ -34,7 +45,7 @@ impl Programs {
             .iter()
             .filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?)))
             .collect();
-        Ok(Self { directory, previous: None, etcd: None, old_etcd: None, env })
+        Ok(Self { directory, previous: None, etcd: None, old_etcd: None, only: None, env })
     }
 
     /// Makes the servers shrink their segments and queues.

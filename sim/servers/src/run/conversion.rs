@@ -21,9 +21,14 @@ impl Run {
             .collect()
     }
 
+    /// Returns whether the operator is moving the cluster from etcd to Cairn.
+    pub(super) fn is_converting(&self) -> bool {
+        self.is_in_transition.get() && self.programs.only.is_none()
+    }
+
     /// Takes the next step of a conversion. Succeeds once the cluster no longer depends on etcd.
     pub(super) async fn convert(&self) -> Result<(), String> {
-        if !self.is_in_transition.get() {
+        if !self.is_converting() {
             return Ok(());
         }
         self.reconcile().await?;

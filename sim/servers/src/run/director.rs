@@ -61,15 +61,15 @@ impl Run {
         }
         let mut operator = None;
         for _ in 0..self.plan.events {
-            if self.is_in_transition.get() && self.dice.one_in(3) {
+            if self.is_converting() && self.dice.one_in(3) {
                 self.await_operator(&mut operator).await;
                 self.revert_voter().await;
             }
-            if self.is_in_transition.get() && !self.plan.takes_over && self.dice.one_in(2) {
+            if self.is_converting() && !self.plan.takes_over && self.dice.one_in(2) {
                 self.await_operator(&mut operator).await;
                 self.swap_voter().await;
             }
-            if self.is_in_transition.get() && self.dice.one_in(2) {
+            if self.is_converting() && self.dice.one_in(2) {
                 self.await_operator(&mut operator).await;
                 operator = Some(self.spawn(async |run| drop(run.convert().await)));
                 if self.plan.takes_over {
@@ -327,7 +327,9 @@ impl Run {
         }
         self.demand_expiry().await;
         self.audit_archive().await;
-        self.audit_upkeep().await;
+        if self.programs.only.is_none() {
+            self.audit_upkeep().await;
+        }
         self.demand("record of all changes", 0, async || self.check_recording()).await;
         self.end_era().await;
         self.journal.report().has_final_checks = true;

@@ -4,6 +4,7 @@
 
 use std::net::SocketAddr;
 
+use cairn_client::method::Method;
 use cairn_client::observed;
 use cairn_core::api::WatchResponse;
 use cairn_core::error::Error;
@@ -65,6 +66,16 @@ pub(crate) fn connection(endpoint: &str, error: &str, remote: Option<SocketAddr>
     }
 }
 
+/// Returns the reason for a request to an HTTP API that has found no route.
+pub(crate) fn missing_route(path: &str) -> Option<String> {
+    Some(match http_api(path)? {
+        "/v3/" | "/v3beta/" if Method::of_json_path(path).is_none() => {
+            "the JSON API has no such path".to_owned()
+        }
+        api => format!("the member does not serve the API at {api}"),
+    })
+}
+
 /// Returns the prefix of the HTTP API to which `path` belongs.
 pub(crate) fn http_api(path: &str) -> Option<&'static str> {
     HTTP_APIS.into_iter().find(|prefix| path.starts_with(prefix))
@@ -81,5 +92,12 @@ mod tests {
         for status in [convert::status(Error::Other("secret".to_owned())), Status::unknown("secret")] {
             assert_eq!(reason(&status), "an error with the code Unknown");
         }
+    }
+
+    #[test]
+    fn a_mistyped_path_is_no_missing_api() {
+        assert_eq!(missing_route("/v3/secret").unwrap(), "the JSON API has no such path");
+        assert_eq!(missing_route("/v3/kv/put").unwrap(), "the member does not serve the API at /v3/");
+        assert_eq!(missing_route("/favicon.ico"), None);
     }
 }

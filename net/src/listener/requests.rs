@@ -119,15 +119,18 @@ impl Served {
         if request.headers().contains_key(header::UPGRADE) {
             request.extensions_mut().insert(self.serve.closed.clone());
         }
-        let api = refusals::http_api(request.uri().path());
+        let uri = request.uri().clone();
         let Ok(response) = self.serve.http.clone().oneshot(request).await;
         // An API reports a missing key in JSON, and only an unknown path in plain text.
         let is_plain = response
             .headers()
             .get(header::CONTENT_TYPE)
             .is_some_and(|it| it.as_bytes().starts_with(b"text/"));
-        if let Some(api) = api.filter(|_| response.status() == StatusCode::NOT_FOUND && is_plain) {
-            refusals::request(&format!("the member does not serve the API at {api}"), self.info.remote_addr);
+        if response.status() == StatusCode::NOT_FOUND
+            && is_plain
+            && let Some(reason) = refusals::missing_route(uri.path())
+        {
+            refusals::request(&reason, self.info.remote_addr);
         }
         response
     }

@@ -187,6 +187,11 @@ pub(crate) const OF_REQUESTS: &[Cause] = &[
         "The client has seen other data, as before a restore. Restart the client.",
     ),
     cause(
+        &["the JSON API has no such path", "the JSON document is invalid"],
+        "a client sends a wrong path or document to the JSON gateway",
+        "Correct the client. The body of each response names the mistake.",
+    ),
+    cause(
         &["does not serve the API"],
         "a client uses an API that the member does not serve",
         "Move the client to gRPC or /v3/. The path /v2/ needs --enable-v2, and /v3/ needs --enable-grpc-gateway.",

@@ -14,6 +14,7 @@ use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::takeover::check_writable;
 use cairn_net::admit::auth::Jwt;
 use cairn_net::listener::{BindError, Listener, SocketOptions};
+use cairn_net::respond::trace::Tracer;
 use futures::future::join_all;
 
 use super::peer_path::{Proxy, find_proxy};
@@ -91,6 +92,12 @@ impl Report {
             self.check(
                 "the keys for JWT tokens are usable",
                 Jwt::open(jwt).map_err(|error| error.to_string()),
+            );
+        }
+        if let Some(tracing) = &config.tracing {
+            self.check(
+                "the address for traces is valid",
+                Tracer::new(tracing).map_err(|error| error.to_string()),
             );
         }
         self.check_certificates(config, dir)

@@ -14,12 +14,14 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use cairn_client::method::{Kind, Method};
+use cairn_core::error::Error;
 use http::{HeaderName, HeaderValue, StatusCode};
 
 use self::call::Call;
 use super::body::{self, BodyError};
 use crate::api::Api;
 use crate::http_response::{Failure, JSON, error, respond};
+use crate::refusals;
 
 /// The header by which etcd's gateway shows that the JSON was converted from a gRPC response.
 const GRPC_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
@@ -66,12 +68,14 @@ impl Gateway {
         let (head, body) = request.into_parts();
         let body = body::read(body, self.body_bytes_max).await.map_err(|error| match error {
             BodyError::TooLarge => {
+                refusals::request(&Error::RequestTooLarge.to_string(), refusals::current_client());
                 let text = format!("the request is larger than {} bytes", self.body_bytes_max);
                 Failure::new(tonic::Code::ResourceExhausted, text)
             }
             BodyError::Broken(reason) => Failure::new(tonic::Code::InvalidArgument, reason),
         })?;
-        let requests = json::read(&json::descriptor(method), body)?;
+        let requests = json::read(&json::descriptor(method), body)
+            .inspect_err(|_| refusals::request("the JSON document is invalid", refusals::current_client()))?;
         let mut call = Call::start(&self.api, method, requests, &head).await?;
         let claim = call.claim();
         // An error before the first message becomes the HTTP status.

@@ -38,6 +38,8 @@ fn ports_certificates_and_output_files_are_checked_before_the_conversion() {
     );
     assert_refused(&cluster, &["--peer-cert-file", &missing, "--peer-key-file", &missing], &missing);
     assert_refused(&cluster, &["--audit-log", &missing], "audit log");
+    let tracing = ["--enable-distributed-tracing", "--distributed-tracing-address=127.0.0.1:43 17"];
+    assert_refused(&cluster, &tracing, "is not a valid collector address");
     assert!(relative_files(&cluster.data_dir(0)) == old);
 }
 

@@ -339,14 +339,6 @@ impl DiskFile for MemFile {
         allowed
     }
 
-    fn allocate(&self, offset: u64, len: u64) -> io::Result<()> {
-        match (self.len()?, offset + len) {
-            (before, end) if before >= end => Ok(()),
-            _ if self.disk.state().full => Err(io::ErrorKind::StorageFull.into()),
-            (_, end) => self.set_len(end),
-        }
-    }
-
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut state = self.disk.state();
         state.change()?;

@@ -118,14 +118,6 @@ pub trait DiskFile: Send + Sync + Debug {
     /// The durable state is unknown, even if a later sync succeeds (ATC'20). The caller must stop.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Allocates a range without writing it, and extends the file to the range's end. The new bytes read as zeros.
-    ///
-    /// # Errors
-    /// The disk is full, or the file system cannot do that.
-    fn allocate(&self, _offset: u64, _len: u64) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
     /// Returns the space of a range to the file system, and keeps the file's length. The range's contents are lost.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! The write side of the log: appends, segment rotation and file recycling.
 //!
-//! A segment file gets its length once (`growth`). After that it is only overwritten, including when a later
+//! A segment file is filled with zeros once. After that it is only overwritten, including when a later
 //! segment recycles it, because a sync that changes no file metadata is much cheaper. A file gets its segment
 //! name only after its header is durable, and the name is durable before the first batch is written. A file
 //! with a segment name therefore always has a header.
@@ -13,7 +13,6 @@
 //! Appends go through the page cache. Direct IO would save about 4% of an update's CPU time, but each restart would
 //! then read the whole log from the device.
 
-mod growth;
 mod overwrite;
 mod prepare;
 mod room;
@@ -27,7 +26,9 @@ use super::codec::{self, Link, SegmentHeader, sectors};
 use super::end::{CLOSED, END_FILE, EndRecord};
 use super::extent::Extent;
 use super::replay::{self, ReplayedLog, Tail};
-use super::segment::{ActiveSegment, Segment, segment_name, segment_names, void_replaced, write_zeros};
+use super::segment::{
+    ActiveSegment, GROW_BYTES, Segment, segment_name, segment_names, void_replaced, write_zeros,
+};
 use super::{Append, AppendStats, Damaged, HardState, LogEntry, LogStart, Metadata, WalError, WalOptions};
 use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::types::{Index, Term};
@@ -65,7 +66,6 @@ pub struct Wal<D: Disk> {
     lent: Option<String>,
     /// The size of the write in progress, for which the files must keep their room.
     claimed_bytes: u64,
-    mean_append_bytes: u64,
     waiter: Option<Box<dyn SpaceWaiter>>,
     /// The unused number for the next spare's name.
     spare_number: u64,
@@ -105,7 +105,6 @@ impl<D: Disk> Wal<D> {
             spares: Vec::new(),
             lent: None,
             claimed_bytes: 0,
-            mean_append_bytes: 0,
             waiter: None,
             spare_number: 1,
             superseded,
@@ -150,9 +149,8 @@ impl<D: Disk> Wal<D> {
             self.sync(&self.active.file, &name)?;
         }
         // A log with an end record never ends with its last batch, even if an earlier release has filled the file.
-        let (growth, active) = (self.growth(), &mut self.active);
-        growth
-            .reach(&active.file, &mut active.len, active.offset + SECTOR)
+        let active = &mut self.active;
+        room::grow(&active.file, &mut active.len, active.offset + SECTOR, self.options)
             .map_err(WalError::io(&name, "extend"))?;
         // The torn batch may be the only evidence that its predecessor was durable, until the end record is.
         self.seal()?;
@@ -354,7 +352,6 @@ impl<D: Disk> Wal<D> {
         self.promised = self.extent.last.unmet([self.promised, append.promised]);
         let bytes = self.write_batch(append, previous_term, false)?;
         self.claimed_bytes = 0;
-        self.record_append_size(bytes);
         void_replaced(&mut self.full, append);
         self.active.segment.record_append(append, &self.extent);
         Ok(AppendStats { bytes })
@@ -434,7 +431,7 @@ impl<D: Disk> Wal<D> {
 
     /// Writes a batch at the end of the active segment; the caller syncs.
     fn write_batch(&mut self, append: &Append, previous_term: Term, end: bool) -> Result<u64, WalError> {
-        let (growth, active) = (self.growth(), &mut self.active);
+        let active = &mut self.active;
         self.buf.clear();
         let chain =
             codec::encode_batch(&mut self.buf, &active.link, append, &self.hard_state, previous_term, end);
@@ -454,8 +451,7 @@ impl<D: Disk> Wal<D> {
         let next = active.offset + bytes;
         let name = &active.segment.name;
         // The new length is durable before the write, so a file that ends at or inside a batch is proof of damage.
-        growth
-            .reach(&active.file, &mut active.len, next + if end { 0 } else { SECTOR })
+        room::grow(&active.file, &mut active.len, next + if end { 0 } else { SECTOR }, self.options)
             .map_err(WalError::io(name, "extend"))?;
         self.with_space(|wal| wal.active.file.write_all_at(wal.active.offset, &wal.buf))
             .map_err(WalError::io(&self.active.segment.name, "write"))?;
@@ -481,10 +477,9 @@ impl<D: Disk> Wal<D> {
         // The file stays among the spares until the end, because its room may have to pay for these writes.
         self.with_space(|wal| wal.spares[0].file.write_all_at(0, &block))
             .map_err(WalError::io(&temporary, "write"))?;
-        let (growth, next) = (self.growth(), &mut self.spares[0]);
+        let next = &mut self.spares[0];
         next.len = next.len.max(offset);
-        growth
-            .reach(&next.file, &mut next.len, offset + SECTOR)
+        room::grow(&next.file, &mut next.len, offset + SECTOR, self.options)
             .map_err(WalError::io(&temporary, "extend"))?;
         // The header is durable before the file gets a segment's name, because replay treats a bad header as damage.
         // So is the end record, by which a rebuild recognises an interrupted rotation.

@@ -12,7 +12,7 @@ use crate::types::Index;
 /// One page. Linux caches a larger write as one large page, which every small append would then dirty as a whole.
 static ZEROS: [u8; 4096] = [0; 4096];
 pub(super) const SEGMENT_SUFFIX: &str = ".wal";
-/// The number of bytes that are preallocated per step.
+/// The number of zero bytes that are preallocated per step.
 pub(super) const GROW_BYTES: u64 = 1 << 20;
 
 /// A segment's name and the range of entries that it holds.
@@ -37,7 +37,7 @@ impl Segment {
 pub(super) struct ActiveSegment<F> {
     pub(super) file: F,
     pub(super) segment: Segment,
-    /// The file's length. All bytes before it are allocated.
+    /// The file's length. All bytes before it have been written at least once.
     pub(super) len: u64,
     /// The offset of the next batch.
     pub(super) offset: u64,

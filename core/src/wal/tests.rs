@@ -126,26 +126,6 @@ fn the_first_segment_is_small_and_the_next_is_prepared_in_steps() {
 }
 
 #[test]
-fn zeros_precede_only_small_appends() {
-    for (len, passes) in [(1000, 2.0), (100_000, 1.0)] {
-        let (disk, options) =
-            (MemDisk::new(), WalOptions { segment_bytes: 64 << 10, ..WalOptions::default() });
-        let mut wal = write(&disk, options, &[Append::default()]);
-        let (before, mut appended) = (disk.written(), 0);
-        for index in 1..=200 {
-            appended += wal.append(&entries(1, index..=index, len)).unwrap().bytes;
-            while wal.prepare_next().unwrap() {}
-        }
-        // Each append also writes the end record.
-        let written = disk.written() - before - 200 * BLOCK;
-        let ratio = written as f64 / appended as f64;
-        assert!((passes..passes * 1.4).contains(&ratio), "appends of {len} bytes are written {ratio} times");
-        drop(wal);
-        assert_eq!(reopen(&disk, options).entries.len(), 200);
-    }
-}
-
-#[test]
 fn a_full_disk_blocks_neither_the_current_nor_the_prepared_segment() {
     let disk = MemDisk::new();
     let mut wal = write(&disk, options(64 << 10), &[Append::default()]);

@@ -22,14 +22,6 @@ pub const PIPE_BYTES: usize = 512;
 /// The `OPEN_MAX` of macOS. Its hard limit is usually unlimited, but it refuses or ignores such a soft limit.
 const OPEN_FILES_MAX: u64 = 10_240;
 
-/// Does not allocate a range of a file.
-///
-/// # Errors
-/// Always.
-pub fn allocate(_file: &File, _offset: u64, _len: u64) -> io::Result<()> {
-    Err(ErrorKind::Unsupported.into())
-}
-
 /// Does not allocate space beyond the end of a file.
 ///
 /// # Errors

@@ -16,14 +16,6 @@ use socket2::SockRef;
 /// A writable pipe accepts this many bytes without blocking (`PIPE_BUF`).
 pub const PIPE_BYTES: usize = 4096;
 
-/// Allocates a range of a file, and extends the file to the range's end.
-///
-/// # Errors
-/// The disk is full, or the file system cannot do that.
-pub fn allocate(file: &File, offset: u64, len: u64) -> io::Result<()> {
-    Ok(fallocate(file, FallocateFlags::empty(), offset, len)?)
-}
-
 /// Allocates the first `len` bytes of a file, and keeps its length.
 ///
 /// # Errors

@@ -167,10 +167,6 @@ impl DiskFile for FsFile {
         self.file.write_all_at(buf, offset).map_err(quota_as_full)
     }
 
-    fn allocate(&self, offset: u64, len: u64) -> io::Result<()> {
-        cairn_platform::allocate(&self.file, offset, len).map_err(quota_as_full)
-    }
-
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.file.set_len(len).map_err(quota_as_full)
     }

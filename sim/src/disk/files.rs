@@ -73,10 +73,6 @@ impl DiskFile for OpenFile {
         self.0.write(offset, buf)
     }
 
-    fn allocate(&self, offset: u64, len: u64) -> io::Result<()> {
-        self.0.set_len(self.0.len()?.max(offset + len))
-    }
-
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.0.set_len(len)
     }

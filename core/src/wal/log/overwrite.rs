@@ -60,7 +60,7 @@ impl<D: Disk> Wal<D> {
                 return Ok(true);
             }
         }
-        // The other thread only extends it, and the file is measured when it comes back.
+        // The other thread only writes zeros, and the file is measured when it comes back.
         if let Some(name) = &self.lent
             && shorten(&self.disk.open(name)?, bytes, spare_min)?.is_some()
         {

@@ -1,20 +1,20 @@
-//! Extends the current and the next segment file, in bounded steps.
+//! Fills the current and the next segment file with zeros, in bounded steps.
 //!
 //! Each step ends with a sync. So that appends need not wait for it, the log can lend the next segment's file to another
 //! thread. The log cannot write to the file meanwhile.
 
 use std::io;
 
-use super::growth::Growth;
-use super::{SpareFile, Wal};
+use super::{GROW_BYTES, SpareFile, Wal};
 use crate::disk::{Disk, DiskFile};
-use crate::wal::WalError;
+use crate::wal::segment::write_zeros;
+use crate::wal::{WalError, WalOptions};
 
 /// The next segment's file, on loan for one step.
 #[derive(Debug)]
 pub struct LentSpare<F> {
     spare: SpareFile<F>,
-    growth: Growth,
+    options: WalOptions,
     result: io::Result<()>,
 }
 
@@ -22,7 +22,7 @@ impl<F: DiskFile> LentSpare<F> {
     /// Performs the step. [`Wal::return_spare`] reports its result.
     #[must_use]
     pub fn fill(mut self) -> Self {
-        self.result = self.growth.step(&self.spare.file, &mut self.spare.len);
+        self.result = fill_step(&self.spare.file, &mut self.spare.len, self.options);
         self
     }
 }
@@ -55,7 +55,7 @@ impl<D: Disk> Wal<D> {
         self.ensure_spare()?;
         let spare = self.spares.remove(0);
         self.lent = Some(spare.name.clone());
-        Ok(Some(LentSpare { spare, growth: self.growth(), result: Ok(()) }))
+        Ok(Some(LentSpare { spare, options: self.options, result: Ok(()) }))
     }
 
     /// Takes the file back, and returns true if another step is needed.
@@ -82,11 +82,21 @@ impl<D: Disk> Wal<D> {
     /// Preallocates the active segment. A new log's segment starts small, and appends must keep working when
     /// other files fill the disk.
     fn fill_active(&mut self) -> Result<(), WalError> {
-        let (growth, active) = (self.growth(), &mut self.active);
-        let grown = growth.step(&active.file, &mut active.len);
+        let active = &mut self.active;
+        let grown = fill_step(&active.file, &mut active.len, self.options);
         match grown.map_err(WalError::io(&active.segment.name, "extend")) {
             result @ (Ok(()) | Err(WalError::Io { kind: io::ErrorKind::StorageFull, .. })) => result,
             failure => self.poison_on_error(|_| failure),
         }
     }
+}
+
+fn fill_step(file: &impl DiskFile, len: &mut u64, options: WalOptions) -> io::Result<()> {
+    let end = (*len + GROW_BYTES).min(options.segment_bytes);
+    write_zeros(file, *len, end)?;
+    if options.fsync {
+        file.sync_data()?;
+    }
+    *len = end;
+    Ok(())
 }

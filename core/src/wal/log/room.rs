@@ -3,11 +3,12 @@
 //! A failed append poisons the log, whereas a failed allocation does not. A caller that allocates before each append
 //! can therefore wait for space on a full disk.
 
-use super::{SpareFile, Wal};
-use crate::disk::{Disk, SECTOR};
+use super::{GROW_BYTES, SpareFile, Wal};
+use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::rng::Rng;
 use crate::wal::codec::{self, BATCHES_OFFSET, sectors};
-use crate::wal::{Append, WalError};
+use crate::wal::segment::write_zeros;
+use crate::wal::{Append, WalError, WalOptions};
 
 impl<D: Disk> Wal<D> {
     /// Returns about how many bytes the log can take without more disk space.
@@ -23,19 +24,17 @@ impl<D: Disk> Wal<D> {
     /// The disk failed. If it is only full, the log stays usable.
     pub fn make_room(&mut self, append: &Append) -> Result<(), WalError> {
         self.check_poison()?;
-        let growth = self.growth();
         if !self.needs_cut(append) {
             let end = self.end_of(append, self.active.offset);
             let active = &mut self.active;
-            return growth
-                .reach(&active.file, &mut active.len, end)
+            return grow(&active.file, &mut active.len, end, self.options)
                 .map_err(WalError::io(&active.segment.name, "extend"));
         }
         self.ensure_spare()?;
         // The header's padding may need a second block.
         let end = self.end_of(append, BATCHES_OFFSET + self.options.block_bytes);
         let spare = &mut self.spares[0];
-        growth.reach(&spare.file, &mut spare.len, end).map_err(WalError::io(&spare.name, "fill"))
+        grow(&spare.file, &mut spare.len, end, self.options).map_err(WalError::io(&spare.name, "fill"))
     }
 
     /// Removes the spare files, except for the next segment's.
@@ -76,4 +75,22 @@ impl<D: Disk> Wal<D> {
     pub(super) fn len_for(&self, bytes: u64, offset: u64) -> u64 {
         (offset + bytes + SECTOR).next_multiple_of(self.options.block_bytes) + SECTOR
     }
+}
+
+/// Extends a file of `len` bytes durably to at least `end`.
+pub(super) fn grow(
+    file: &impl DiskFile,
+    len: &mut u64,
+    end: u64,
+    options: WalOptions,
+) -> std::io::Result<()> {
+    if *len < end {
+        let grown = (end + GROW_BYTES).min(options.segment_bytes).max(end);
+        write_zeros(file, *len, grown)?;
+        if options.fsync {
+            file.sync_data()?;
+        }
+        *len = grown;
+    }
+    Ok(())
 }

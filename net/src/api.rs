@@ -85,6 +85,11 @@ impl Api {
         self.info.max_request_bytes
     }
 
+    /// Counts a request that the wire has refused before it became a call.
+    pub(crate) fn count_refusal(&self) {
+        self.admission.anonymous().count_refusal();
+    }
+
     /// Runs `work`, whose requests reach the member as one batch.
     pub(crate) fn batch(&self, work: &mut dyn FnMut()) {
         self.admission.batch(work);

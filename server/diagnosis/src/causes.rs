@@ -189,12 +189,12 @@ pub(crate) const OF_REQUESTS: &[Cause] = &[
     cause(
         &["the JSON API has no such path", "the JSON document is invalid"],
         "a client sends a wrong path or document to the JSON gateway",
-        "Correct the client. The body of each response names the mistake.",
+        "Correct the client. It gets status 404 for a wrong path, and status 400 with the mistake for a wrong document.",
     ),
     cause(
         &["does not serve the API"],
         "a client uses an API that the member does not serve",
-        "Move the client to gRPC or /v3/. The path /v2/ needs --enable-v2, and /v3/ needs --enable-grpc-gateway.",
+        "Start the members with --enable-v2 for the path /v2/, or with --enable-grpc-gateway for /v3/. Or move the client to gRPC.",
     ),
 ];
 

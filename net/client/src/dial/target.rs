@@ -69,10 +69,15 @@ impl Target {
             _ => return Err(format!("URL scheme must be http, https, unix, or unixs: {url}")),
         };
         let authority = uri.authority().ok_or_else(|| format!("{url}: the URL has no host"))?;
+        let host_port = authority.as_str().rsplit('@').next().unwrap_or_default();
+        // `Uri` takes an invalid port for a missing one.
+        if uri.port().is_none() && host_port.trim_end_matches(':') != authority.host() {
+            return Err(format!("{url}: the port is not a number up to 65535"));
+        }
         let target = Self {
             host: authority.host().trim_matches(['[', ']']).replacen("%25", "%", 1),
             address: Address::Port(uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 })),
-            authority: authority.as_str().rsplit('@').next().unwrap_or_default().to_owned(),
+            authority: host_port.to_owned(),
             is_tls,
         };
         Ok((target, uri.path_and_query().map_or("/", |path| path.as_str()).to_owned()))
@@ -140,7 +145,9 @@ mod tests {
             let target = Target::parse(&with_scheme(endpoint, false)).unwrap();
             assert_eq!((target.host.as_str(), target.address, target.is_tls), (host, address, is_tls));
         }
-        assert!(Target::parse("htps://a:1").is_err());
+        for url in ["htps://a:1", "http://a:99999", "http://a:2379x", "https://[::1]:65536"] {
+            assert!(Target::parse(url).is_err(), "{url}");
+        }
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub struct Exporter {
 
 /// An address at which no collector can listen.
 #[derive(Debug, thiserror::Error)]
-#[error("{0:?} is not a valid collector address")]
+#[error("{0:?} is not a valid collector address: give --distributed-tracing-address as HOST:PORT")]
 pub struct InvalidCollector(String);
 
 impl Exporter {

@@ -52,6 +52,7 @@ async fn handle(State(gateway): State<Gateway>, request: Request) -> Response {
         return websocket::handle(gateway, method, request).await;
     }
     let Some(method) = method else {
+        gateway.api.count_refusal();
         return error(StatusCode::NOT_FOUND, "Not Found");
     };
     if request.method() != http::Method::POST {
@@ -68,14 +69,14 @@ impl Gateway {
         let (head, body) = request.into_parts();
         let body = body::read(body, self.body_bytes_max).await.map_err(|error| match error {
             BodyError::TooLarge => {
-                refusals::request(&Error::RequestTooLarge.to_string(), refusals::current_client());
+                self.refuse(&Error::RequestTooLarge.to_string());
                 let text = format!("the request is larger than {} bytes", self.body_bytes_max);
                 Failure::new(tonic::Code::ResourceExhausted, text)
             }
             BodyError::Broken(reason) => Failure::new(tonic::Code::InvalidArgument, reason),
         })?;
         let requests = json::read(&json::descriptor(method), body)
-            .inspect_err(|_| refusals::request("the JSON document is invalid", refusals::current_client()))?;
+            .inspect_err(|_| self.refuse("the JSON document is invalid"))?;
         let mut call = Call::start(&self.api, method, requests, &head).await?;
         let claim = call.claim();
         // An error before the first message becomes the HTTP status.
@@ -90,5 +91,10 @@ impl Gateway {
         }
         response.headers_mut().insert(GRPC_TYPE, HeaderValue::from_static("application/grpc"));
         Ok(response)
+    }
+
+    fn refuse(&self, reason: &str) {
+        self.api.count_refusal();
+        refusals::request(reason, refusals::current_client());
     }
 }

@@ -233,6 +233,12 @@ impl ClientHandle {
             match caller {
                 Err(Error::AuthNotEnabled) => Ok(Caller::Anonymous),
                 Err(_) if self.with_status(is_recovering) => Err(Error::Repairing),
+                Err(error @ Error::InvalidAuthToken) if shared.auth.replicates_tokens() => {
+                    let Some(token) = self.credentials.token_text() else { return Err(error) };
+                    let caller = shared.dispatcher.identify_at_leader(token.clone()).await.ok_or(error)?;
+                    shared.auth.adopt(token, &caller);
+                    Ok(caller)
+                }
                 caller => caller,
             }
         };

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::freshness::is_exempt;
 use super::parts;
@@ -201,5 +201,20 @@ impl Dispatcher {
             }
         }
         Some(Err(Error::Timeout))
+    }
+
+    /// Asks the leader for the user of a simple token that this member does not know. A snapshot or a restart may have made
+    /// the member miss the login. Returns `None` unless another member leads, and vouches for the token in time.
+    pub(crate) async fn identify_at_leader(&self, token: Secret) -> Option<Caller> {
+        let leader = self.local().with_status(|status| {
+            let can_ask =
+                status.has_leader() && status.leader != status.member_id && !status.is_in_transition;
+            can_ask.then_some(status.leader)
+        })?;
+        let (_questions, mut answers) = self.ask(leader, &Question::Identify { token, is_current: false });
+        match timeout(self.0.election_timeout, answers.next()).await {
+            Ok(Ok(Answer::Caller(caller))) => Some(caller),
+            _ => None,
+        }
     }
 }

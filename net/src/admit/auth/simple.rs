@@ -4,8 +4,8 @@
 //! in memory only. A token expires some time after its last use, and is revoked when its user is deleted or
 //! changes the password.
 //!
-//! A member accepts only the tokens that were issued since its start. As in etcd, each member counts a token's time by
-//! itself, from the moment at which it applies the login.
+//! A member learns only the tokens that were issued since its start, and asks the leader about others. As in etcd, each member
+//! counts a token's time by itself, from the moment at which it learns the token.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};

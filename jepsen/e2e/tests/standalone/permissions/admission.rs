@@ -100,6 +100,25 @@ async fn the_rate_limit_per_address_applies_to_every_protocol() {
     });
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_has_missed_a_login_accepts_its_token_unless_it_was_revoked() {
+    let ports = [Ports::free(), Ports::free(), Ports::free()];
+    let mut cluster = Side::Cairn.start_on(&ports, &["--bcrypt-cost=4"]);
+    enable_auth(&cluster);
+    let leader = cluster.leader_async().await.unwrap().index;
+    let (follower, channel) = ((leader + 1) % 3, connect(ports[leader].client).await);
+    let (kept, revoked) = (token(&channel, "root").await.unwrap(), token(&channel, "nobody").await.unwrap());
+    cluster.members[follower].terminate().unwrap();
+    let change = json!({ "name": "nobody", "password": "new" });
+    assert_eq!(http(ports[leader].client, "POST", "/v3/auth/user/changepw", &kept, &change).await.0, 200);
+    cluster.members[follower].start().unwrap();
+    for (token, status) in [(&*kept, 200), (&revoked, 401), ("aaaaaaaaaaaaaaaa.1", 401)] {
+        let answer =
+            http(ports[follower].client, "POST", "/v3/kv/range", token, &json!({ "key": "YQ==" })).await;
+        assert_eq!(answer.0, status, "{answer:?}");
+    }
+}
+
 #[tokio::test]
 async fn an_invalidated_token_keeps_its_watchers_but_new_requests_fail() {
     let (cluster, ports) = start(&[]);

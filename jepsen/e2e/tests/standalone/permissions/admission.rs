@@ -104,8 +104,8 @@ async fn the_rate_limit_per_address_applies_to_every_protocol() {
 async fn a_member_that_has_missed_a_login_accepts_its_token_unless_it_was_revoked() {
     let ports = [Ports::free(), Ports::free(), Ports::free()];
     let mut cluster = Side::Cairn.start_on(&ports, &["--bcrypt-cost=4"]);
-    enable_auth(&cluster);
     let leader = cluster.leader_async().await.unwrap().index;
+    enable_auth(&cluster);
     let (follower, channel) = ((leader + 1) % 3, connect(ports[leader].client).await);
     let (kept, revoked) = (token(&channel, "root").await.unwrap(), token(&channel, "nobody").await.unwrap());
     cluster.members[follower].terminate().unwrap();

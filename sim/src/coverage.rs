@@ -64,6 +64,7 @@ pub enum Point {
     SnapshotInstalled,
     OutcomeUnknown,
     AutoDefragmented,
+    CompactedByRevision,
     AlarmCleared,
     TransitionFinished,
     ReturnedToEtcd,
@@ -73,7 +74,7 @@ pub enum Point {
 
 impl Point {
     /// All variants, in order.
-    pub const ALL: [Self; 54] = [
+    pub const ALL: [Self; 55] = [
         Self::MessageLost,
         Self::MessageDuplicated,
         Self::MessageReordered,
@@ -123,6 +124,7 @@ impl Point {
         Self::SnapshotInstalled,
         Self::OutcomeUnknown,
         Self::AutoDefragmented,
+        Self::CompactedByRevision,
         Self::AlarmCleared,
         Self::TransitionFinished,
         Self::ReturnedToEtcd,

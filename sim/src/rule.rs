@@ -28,6 +28,8 @@ pub enum Rule {
     AppliedState,
     /// A member's database matches the model when the member starts.
     StartupState,
+    /// A member describes itself correctly in its headers, its status and its counters.
+    Description,
     /// Acknowledged data is never lost.
     Durability,
     /// Every response follows from the committed log and is recent enough.
@@ -44,7 +46,7 @@ pub enum Rule {
     FullDisk,
     /// The leadership moves away from a slow disk, and otherwise stays.
     Leadership,
-    /// Members defragment themselves one at a time, and NOSPACE is cleared only below the quota.
+    /// Members compact as their flags say and defragment one at a time, and NOSPACE is cleared only below the quota.
     Upkeep,
     /// A process stops only for a disk error or damaged data, and names the file that failed.
     UnexpectedStop,
@@ -83,6 +85,7 @@ impl Rule {
             Self::Rejection => "rejection",
             Self::AppliedState => "applied state",
             Self::StartupState => "state at startup",
+            Self::Description => "description",
             Self::Durability => "durability",
             Self::Linearizability => "linearizability",
             Self::Permission => "permission",

@@ -4,15 +4,18 @@
 //! and applies it to the reference [`Model`]. At the end of a run, [`convergence`] compares the members with
 //! each other, and [`history`] passes the whole history to `cairn-checkers`.
 
+mod agreement;
 pub mod auth;
 pub mod convergence;
 mod credentials;
+mod descriptions;
 pub mod durability;
 pub mod history;
 mod lease;
 mod linearizability;
 pub mod raft;
 pub(crate) mod repair;
+pub(crate) mod retention;
 mod snapshot;
 mod space;
 pub(crate) mod stall;
@@ -33,10 +36,12 @@ use cairn_core::node::{AuthUpdate, Input, Node, NodeEvent, Output, Progress, Rol
 use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::{Append, EntryKind, LogEntry, LogStart};
 
+use self::agreement::Agreement;
+use self::descriptions::Counters;
 use self::linearizability::Linearizability;
 use self::raft::{LogMirror, RaftChecks};
+use self::retention::Retention;
 use self::space::{Contacts, Space};
-use self::state::AppliedStates;
 use crate::history::{Op, Reply};
 use crate::judge::Excuse;
 use crate::kinds;
@@ -74,6 +79,7 @@ pub(crate) struct ObservedProcess {
     /// The lease of each pending renewal that reached the node in time, by request ID.
     pub(crate) timely_renewals: BTreeMap<u64, i64>,
     contacts: Contacts,
+    counters: Counters,
 }
 
 impl ObservedProcess {
@@ -111,7 +117,8 @@ pub struct Checks {
     pub(crate) raft: RaftChecks,
     pub(crate) leases: Leases,
     linearizability: Linearizability,
-    applied_states: AppliedStates,
+    agreement: Agreement,
+    retention: Retention,
     pub(crate) space: Space,
     /// The log index of the last membership change, or 0.
     pub(crate) membership_index: Index,
@@ -129,7 +136,8 @@ impl Checks {
             raft: RaftChecks::new(base),
             leases: Leases::new(options.drift),
             linearizability: Linearizability::default(),
-            applied_states: AppliedStates::default(),
+            agreement: Agreement::default(),
+            retention: Retention::default(),
             space: Space::default(),
             membership_index: Index::ZERO,
         }
@@ -192,7 +200,13 @@ impl Checks {
             }
             if observed.compared_at.replace(progress.applied) != Some(progress.applied) {
                 let auth = (observed.auth_enabled, observed.auth_revision);
-                self.applied_states.check(&self.model, &node.status(), auth, world.options.learners_max)?;
+                let status = node.status();
+                if let Some(state) =
+                    state::check_applied(&self.model, &status, auth, world.options.learners_max)?
+                {
+                    observed.counters.check(&status, state.totals)?;
+                    self.agreement.check_status(status)?;
+                }
             }
         }
         stall::check_applied_entries(&world.options, id, observed.applied_range, outputs)
@@ -228,6 +242,7 @@ impl Checks {
                 observed.log.retain_range(*index + 1, observed.log.last());
                 observed.installing = false;
                 observed.snapshots_installed += 1;
+                observed.counters.reset();
                 observed.witnessed_after = *index;
             }
             // The promise of a return begins no installation.
@@ -265,6 +280,7 @@ impl Checks {
         let Some(Command { id, op, .. }) = self.model.apply(entry)? else { return Ok(()) };
         let is_internal = id.seq >= INTERNAL_ID;
         self.linearizability.check_committed(id)?;
+        self.retention.note_revision(world.now, self.model.revision);
         // A command that a permission or the CORRUPT alarm refuses leaves its lease alone.
         let is_refused = |applied: &Applied| applied.is_denied || applied.result == Some(Err(Error::Corrupt));
         if !self.model.results.get(&id).is_some_and(is_refused) {
@@ -295,6 +311,9 @@ impl Checks {
             {
                 return Rule::Upkeep.fail(format!("the alarm of {member_id:x} ends without an operator"));
             }
+            CommandOp::Compact { revision } if is_internal => {
+                self.retention.check(world, self.leases.stepped, id, (revision, self.model.revision))?;
+            }
             CommandOp::Member(_) => {
                 world.stats.membership_changes += 1;
                 self.membership_index = entry.index;
@@ -319,6 +338,8 @@ impl Checks {
         credentials::check_reply(observed.witnessed_after, op, reply, &self.model)?;
         auth::check_reply(first..=last, op, reply, &self.model)?;
         self.linearizability.check_reply(op, reply, &self.model)?;
+        descriptions::check_reply(observed.applied_range, op, reply, &self.model)?;
+        self.agreement.check_reply(reply)?;
         lease::check_reply(&mut self.leases, now, op, reply)
     }
 }

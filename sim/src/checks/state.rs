@@ -1,6 +1,5 @@
 //! Compares a member's replicated state with the model, while the member runs and when it starts.
 
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use cairn_checkers::Violation;
@@ -12,7 +11,7 @@ use cairn_core::node::Status;
 use cairn_core::node::condition::Database;
 use cairn_core::types::{Index, KeyValueRef, MemberId, Revision};
 
-use crate::model::Model;
+use crate::model::{Digest, Model};
 use crate::rule::Rule;
 
 /// Returns a request for every key.
@@ -20,53 +19,41 @@ pub(crate) fn all_keys() -> RangeRequest {
     RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() }
 }
 
-/// Checks that all members have the model's state at each applied index.
-#[derive(Debug, Default)]
-pub(super) struct AppliedStates {
-    /// The member IDs and learner flags at each index. The model has no membership, so the first report is
-    /// used.
-    memberships: BTreeMap<Index, Vec<(MemberId, bool)>>,
-}
-
-impl AppliedStates {
-    /// Checks a member's status. `auth` is the authentication flag and revision that the member last
-    /// reported.
-    pub(super) fn check(
-        &mut self,
-        model: &Model,
-        status: &Status,
-        auth: (bool, u64),
-        learners_max: usize,
-    ) -> Result<(), Violation> {
-        let (id, index) = (status.member_id, status.applied);
-        if index > model.index() {
-            return Rule::AppliedState.fail(format!("{id:x} has applied {index}, which is not committed"));
-        }
-        let Some(expected) = model.at(index) else { return Ok(()) };
-        let found = (status.revision, status.compact_revision, status.leases);
-        if found != (expected.revision, expected.compact, expected.leases) {
-            return Rule::AppliedState
-                .fail(format!("{id:x} has {found:?} at index {index}, expected {expected:?}"));
-        }
-        let expected = model.auth.at(index);
-        // A member that has lost data does not know the users, so it must not report that it needs none.
-        let is_closed = status.condition.database == Database::CatchingUp && auth == (true, 0);
-        if auth != (expected.enabled, expected.revision) && !is_closed {
-            return Rule::Permission
-                .fail(format!("{id:x} reports {auth:?} at index {index}, expected {expected:?}"));
-        }
-        let members: Vec<_> = status.members.iter().map(|member| (member.id, member.is_learner)).collect();
-        let learners = members.iter().filter(|(_, is_learner)| *is_learner).count();
-        if learners > learners_max {
-            return Rule::AppliedState.fail(format!("{id:x} has {learners} learners at index {index}"));
-        }
-        let known = self.memberships.entry(index).or_insert_with(|| members.clone());
-        if *known != members {
-            return Rule::AppliedState
-                .fail(format!("{id:x} has {members:x?} at index {index}, others have {known:x?}"));
-        }
-        Ok(())
+/// Checks that a member has the model's state at its applied index, and returns that state. `auth` is the authentication
+/// flag and revision that the member last reported. A member that has just joined has no state.
+pub(super) fn check_applied(
+    model: &Model,
+    status: &Status,
+    auth: (bool, u64),
+    learners_max: usize,
+) -> Result<Option<Digest>, Violation> {
+    let (id, index) = (status.member_id, status.applied);
+    if index > model.index() {
+        return Rule::AppliedState.fail(format!("{id:x} has applied {index}, which is not committed"));
     }
+    let Some(state) = model.at(index) else { return Ok(None) };
+    let found = (
+        status.revision,
+        status.compact_revision,
+        status.leases,
+        status.store_counts.keys,
+        status.alarms.len(),
+    );
+    if found != (state.revision, state.compact, state.leases, state.keys, state.alarms) {
+        return Rule::AppliedState.fail(format!("{id:x} has {found:?} at index {index}, expected {state:?}"));
+    }
+    let expected = model.auth.at(index);
+    // A member that has lost data does not know the users, so it must not report that it needs none.
+    let is_closed = status.condition.database == Database::CatchingUp && auth == (true, 0);
+    if auth != (expected.enabled, expected.revision) && !is_closed {
+        return Rule::Permission
+            .fail(format!("{id:x} reports {auth:?} at index {index}, expected {expected:?}"));
+    }
+    let learners = status.members.iter().filter(|member| member.is_learner).count();
+    if learners > learners_max {
+        return Rule::AppliedState.fail(format!("{id:x} has {learners} learners at index {index}"));
+    }
+    Ok(Some(state))
 }
 
 /// Checks that the database of a starting member has the model's revisions, history and keys at index `applied`.

@@ -22,6 +22,11 @@ use crate::workload::identity::Identity;
 use crate::workload::watch;
 use crate::world::{Event, Tag, World};
 
+/// The ID in the response to a progress request.
+const NO_WATCHER: i64 = -1;
+/// In a recovered cluster, a response may be this late.
+const DELAY_MAX: u64 = 5 * SECOND;
+
 #[derive(Debug)]
 struct Watcher {
     rng: Rng,
@@ -35,6 +40,10 @@ struct Watcher {
     permission: WatchPermission,
     /// The events of the fragments whose last part has not arrived yet.
     fragments: Vec<types::Event>,
+    /// When the oldest unanswered progress request of the stream was sent.
+    asked_at: Option<u64>,
+    /// When the stream was opened, or when its watcher last got a response.
+    heard_at: u64,
 }
 
 impl Watcher {
@@ -69,6 +78,22 @@ impl Watcher {
         checker.received(&convert::watch_response(&response), &model.replay, model.revision, model.compact)
     }
 
+    /// Checks that the watcher gets the progress responses that it has asked for. A watcher of the future gets none.
+    fn check_progress(&self, world: &World, model: &Model) -> Result<(), Violation> {
+        if self.request.start_revision > model.revision + 1 {
+            return Ok(());
+        }
+        // A watcher is idle after a whole interval without events. Jitter and a slow clock stretch each interval.
+        let silence_max = 3 * world.options.watch_progress_interval.as_nanos() as u64 + DELAY_MAX;
+        if self.asked_at.is_some_and(|at| world.now > at + DELAY_MAX) {
+            Rule::Liveness.fail(format!("a progress request has no response: {self:?}"))
+        } else if self.request.progress_notify && world.now > self.heard_at + silence_max {
+            Rule::Liveness.fail(format!("an idle watcher gets no progress notification: {self:?}"))
+        } else {
+            Ok(())
+        }
+    }
+
     fn range(&self) -> KeyRange {
         KeyRange::new(self.request.key.clone(), self.request.range_end.clone())
     }
@@ -79,6 +104,8 @@ impl Watcher {
 pub struct Watchers {
     watchers: Vec<Watcher>,
     last_stream: u64,
+    /// Each progress request makes a member look at the stream again, which hides a forgotten one. So some runs send none.
+    asks_for_progress: bool,
     /// The number of events that members have sent.
     pub(crate) events: u64,
 }
@@ -102,11 +129,14 @@ impl Watchers {
                 checker: None,
                 permission: WatchPermission::default(),
                 fragments: Vec::new(),
+                asked_at: None,
+                heard_at: 0,
             });
             world.schedule(SECOND, Event::WatchOpen { watcher });
             world.schedule(2 * SECOND, Event::WatchPoll { watcher });
         }
-        Self { watchers, last_stream: 0, events: 0 }
+        let asks_for_progress = Rng::derive(world.options.seed, &[0x9a06]).chance(3, 4);
+        Self { watchers, last_stream: 0, asks_for_progress, events: 0 }
     }
 
     /// Replaces the watchers' generators.
@@ -144,6 +174,7 @@ impl Watchers {
         self.last_stream += 1;
         watcher.stream = self.last_stream;
         watcher.fragments.clear();
+        (watcher.asked_at, watcher.heard_at) = (None, world.now);
         let (stream, request) = (watcher.stream, watcher.request.clone());
         world.log(|| format!("{id:16x} stream {stream} opens: {request:?}"));
 
@@ -162,7 +193,7 @@ impl Watchers {
 
     /// Requests a progress notification, or sometimes closes the watcher's stream.
     pub(crate) fn poll(&mut self, world: &mut World, cluster: &mut Cluster, index: usize) {
-        let Watcher { rng, stream, .. } = &mut self.watchers[index];
+        let Watcher { rng, stream, asked_at, .. } = &mut self.watchers[index];
         world.schedule(300 * MS + rng.below(3 * SECOND), Event::WatchPoll { watcher: index });
         let (stream, closes) = (*stream, world.faults_enabled && rng.chance(1, 8));
         let mut processes = cluster.members.values().filter_map(|member| member.process.as_ref());
@@ -172,7 +203,8 @@ impl Watchers {
         let (id, boot) = (process.member, process.boot);
         if closes {
             reconnect(world, cluster, id, stream);
-        } else {
+        } else if self.asks_for_progress {
+            asked_at.get_or_insert(world.now);
             cluster.feed(world, id, boot, Input::WatchProgress { stream });
         }
     }
@@ -208,6 +240,11 @@ impl Watchers {
         let Some(process) = cluster.members.process(id) else { return };
         let Some(index) = process.calls.streams.get(&stream) else { return };
         let watcher = &mut self.watchers[*index];
+        if response.watch_id == NO_WATCHER {
+            watcher.asked_at = None;
+        } else {
+            watcher.heard_at = world.now;
+        }
         let existed = watcher.permission.created_at.is_some();
         match watcher.check(response, process.observed.applied_range.1, model) {
             Ok(Verdict::Continue) => {
@@ -236,12 +273,13 @@ impl Watchers {
         }
     }
 
-    /// Checks at the end of a run that each watcher has received all events, or has ended with its
+    /// Checks at the end of a run that each watcher has received all events and its progress, or has ended with its
     /// permission.
-    pub(crate) fn check_caught_up(&self, model: &Model) -> Result<(), Violation> {
+    pub(crate) fn check_caught_up(&self, world: &World, model: &Model) -> Result<(), Violation> {
         for watcher in &self.watchers {
             if watcher.permission.is_allowed(&watcher.range(), model) {
                 watcher.checker.iter().try_for_each(|checker| checker.check_complete(&model.replay))?;
+                watcher.check_progress(world, model)?;
             } else if watcher.permission.created_at.is_some() {
                 return Rule::Permission.fail(format!("a watcher outlived its permission: {watcher:?}"));
             }

@@ -71,6 +71,15 @@ fn create_file(disk: &SimDisk, name: &str, generation: u64) -> Result<OpenFile, 
     disk.create(Directory::Snap, name, generation).map(OpenFile).map_err(|error| io("created", &error))
 }
 
+/// Returns a copy of a disk without its faults, and the generation of a process on it.
+fn healthy_copy(disk: &SimDisk) -> (SimDisk, u64) {
+    let copy = disk.duplicate();
+    let generation = copy.start_process();
+    copy.clear_faults();
+    copy.limit_free_space(None);
+    (copy, generation)
+}
+
 fn options(engine: Engine) -> TreeOptions {
     match engine {
         Engine::Memory => TreeOptions::default(),
@@ -127,20 +136,25 @@ impl Store {
         if engine == Engine::Memory {
             return Damage::Gone;
         }
-        let copy = disk.duplicate();
-        let generation = copy.start_process();
-        copy.clear_faults();
-        copy.limit_free_space(None);
+        let (copy, generation) = healthy_copy(disk);
         diagnose(open_file(&copy, DB, generation, engine).map(Arc::new), ids, log).0
     }
 
     /// Returns the database on a copy of the disk, unless it is too damaged to be opened.
     pub(crate) fn readable(engine: Engine, disk: &SimDisk, memory: &MemBackend) -> Option<Arc<dyn Backend>> {
-        let copy = disk.duplicate();
-        let generation = copy.start_process();
-        copy.clear_faults();
-        copy.limit_free_space(None);
+        let (copy, generation) = healthy_copy(disk);
         Self::open(engine, &copy, generation, memory).ok().map(|store| store.backend())
+    }
+
+    /// Checks on a copy of the disk that the database is readable and balanced, and has leaked no block.
+    pub(crate) fn check_structure(engine: Engine, disk: &SimDisk) -> Result<(), Fatal> {
+        if engine != Engine::Memory {
+            let (copy, generation) = healthy_copy(disk);
+            let backend = open_file(&copy, DB, generation, engine)?;
+            backend.verify()?;
+            backend.invariants();
+        }
+        Ok(())
     }
 
     /// Returns whether a read has found damage.

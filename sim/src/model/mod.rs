@@ -56,6 +56,41 @@ pub struct Digest {
     pub compact: i64,
     /// The number of leases.
     pub leases: usize,
+    /// The [sum](Digest::sum) of their IDs.
+    pub lease_sum: i64,
+    /// The number of live keys.
+    pub keys: i64,
+    /// The number of active alarms.
+    pub alarms: usize,
+    /// The operations so far.
+    pub totals: Totals,
+}
+
+impl Digest {
+    /// Returns a checksum of IDs that does not depend on their order.
+    pub fn sum(ids: impl Iterator<Item = i64>) -> i64 {
+        ids.fold(0, i64::wrapping_add)
+    }
+}
+
+/// The numbers of some operations that have taken effect.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub struct Totals {
+    pub puts: u64,
+    pub grants: u64,
+    pub revocations: u64,
+}
+
+impl Totals {
+    /// Returns the operations after `earlier`.
+    pub fn since(self, earlier: Self) -> Self {
+        Self {
+            puts: self.puts.wrapping_sub(earlier.puts),
+            grants: self.grants.wrapping_sub(earlier.grants),
+            revocations: self.revocations.wrapping_sub(earlier.revocations),
+        }
+    }
 }
 
 /// The expected replicated state.
@@ -70,7 +105,11 @@ pub struct Model {
     pub replay: Replay,
     /// The TTL of each lease.
     pub leases: BTreeMap<i64, i64>,
+    /// The ID and the TTL of every lease that has existed.
+    pub granted_ttls: BTreeSet<(i64, i64)>,
     attached: BTreeMap<i64, BTreeSet<Bytes>>,
+    live_keys: i64,
+    totals: Totals,
     alarms: BTreeSet<(MemberId, AlarmKind)>,
     /// The index since which NOSPACE has been active.
     pub no_space_since: Option<Index>,
@@ -98,7 +137,10 @@ impl Model {
             keys: BTreeMap::new(),
             replay: Replay::default(),
             leases: BTreeMap::new(),
+            granted_ttls: BTreeSet::new(),
             attached: BTreeMap::new(),
+            live_keys: 0,
+            totals: Totals::default(),
             alarms: BTreeSet::new(),
             no_space_since: None,
             min_ttl,
@@ -131,7 +173,15 @@ impl Model {
     }
 
     fn digest(&self) -> Digest {
-        Digest { revision: self.revision, compact: self.compact, leases: self.leases.len() }
+        Digest {
+            revision: self.revision,
+            compact: self.compact,
+            leases: self.leases.len(),
+            lease_sum: Digest::sum(self.leases.keys().copied()),
+            keys: self.live_keys,
+            alarms: self.alarms.len(),
+            totals: self.totals,
+        }
     }
 
     /// Returns the state after the entry at `index`.
@@ -264,6 +314,7 @@ impl Model {
                     for key in self.attached.remove(id).unwrap_or_default() {
                         self.delete_key(&key);
                     }
+                    self.totals.revocations += 1;
                     Ok(ResponseBody::LeaseRevoke)
                 }
             }
@@ -311,6 +362,8 @@ impl Model {
         }
         let ttl = ttl.max(self.min_ttl);
         self.leases.insert(id, ttl);
+        self.granted_ttls.insert((id, ttl));
+        self.totals.grants += 1;
         Ok(ResponseBody::LeaseGrant { id, ttl })
     }
 
@@ -349,6 +402,8 @@ impl Model {
         self.keys.entry(put.key.clone()).or_default().push((main, Some(kv.clone())));
         self.changed(main, &put.key, Some(text(&kv.value)), kv.lease);
         self.sub += 1;
+        self.totals.puts += 1;
+        self.live_keys += i64::from(before.is_none());
         PutResponse { prev_kv: before.filter(|_| put.prev_kv) }
     }
 
@@ -368,6 +423,7 @@ impl Model {
         self.keys.entry(key.clone()).or_default().push((main, None));
         self.changed(main, key, None, 0);
         self.sub += 1;
+        self.live_keys -= 1;
         Some(before)
     }
 

@@ -108,8 +108,12 @@ impl Limits {
                 delay,
                 interval: 10 * delay,
             }),
-            auto_compaction: (rng.chance(1, 8) && !large_values)
-                .then_some(AutoCompaction::Periodic(10 * delay)),
+            auto_compaction: (rng.chance(1, 8) && !large_values).then(|| {
+                let (periodic, by_revision) =
+                    (AutoCompaction::Periodic(10 * delay), AutoCompaction::Revision);
+                let modes = [periodic, periodic, periodic, periodic, by_revision(1), by_revision(20)];
+                pick(&mut Rng::derive(seed, &[0xa07c]), &modes)
+            }),
             watch: WatchOptions {
                 stream_credit: pick(rng, &[2, 100, 4096]),
                 stream_bytes_max: if large_values { 16 << 20 } else { pick(rng, &[2_000, 16 << 20]) },

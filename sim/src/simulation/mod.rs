@@ -11,6 +11,7 @@ mod liveness;
 mod majorities;
 mod recovery;
 mod report;
+mod retention;
 #[cfg(test)]
 mod tests;
 

@@ -8,10 +8,11 @@ use cairn_core::api::{AuthRequest, AuthResponse, Request, ResponseBody, V2Reques
 use cairn_core::node::{Role, Status};
 use cairn_core::types::MemberId;
 
-use super::{Simulation, aimed, audits, costs, half_failures, learners, liveness, majorities};
+use super::{Simulation, aimed, audits, costs, half_failures, learners, liveness, majorities, retention};
 use crate::checks::convergence;
 use crate::checks::state::all_keys;
 use crate::cluster::{DiskSpeed, Member};
+use crate::disk::Store;
 use crate::fault::Weights;
 use crate::history::Op;
 use crate::judge::Excuse;
@@ -71,6 +72,9 @@ pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
             aimed::hit_any(sim)?;
         }
         wait_for_convergence(sim, sim.world.now + CONVERGENCE_TIMEOUT)?;
+    }
+    if sim.world.options.scripted {
+        retention::run(sim)?;
     }
     if let Some(leader) = sim.cluster.members.leader().filter(|_| sim.world.options.disarms_itself()) {
         // The members must return the space of the history.
@@ -336,7 +340,7 @@ fn check_nothing_pending(sim: &Simulation) -> Result<(), Violation> {
     if model.v2.has_ttls() {
         return Rule::Liveness.fail("expired nodes remain in the v2 store");
     }
-    sim.watchers.check_caught_up(model)
+    sim.watchers.check_caught_up(&sim.world, model)
 }
 
 /// Reads the whole state from every member. Each reply also passes the usual reply checks, which compare the
@@ -386,6 +390,10 @@ fn check_final_state(sim: &mut Simulation) -> Result<(), Violation> {
     }
     if hashes.len() != 1 {
         return Rule::Convergence.fail(format!("the hashes differ: {hashes:?}"));
+    }
+    for member in sim.cluster.members.current() {
+        Store::check_structure(sim.world.options.engine, &member.disk)
+            .or_else(|fatal| Rule::Durability.fail(format!("the database of {:x}: {fatal}", member.id)))?;
     }
     Ok(())
 }

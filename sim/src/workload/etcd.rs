@@ -8,7 +8,14 @@ use cairn_core::api::{RangeRequest, Request, RequestOp, SortTarget, TxnRequest};
 pub fn avoid_differences_of_etcd(request: &mut Request) {
     match request {
         Request::Range(range) => adapt_range(range),
-        Request::Txn(txn) => adapt_txn(txn, &mut false),
+        Request::Txn(txn) => {
+            adapt_txn(txn, &mut false);
+            // etcd compares with a member's own state unless an operation needs a quorum; see papers/replay.md.
+            if txn.success.is_empty() && txn.failure.is_empty() {
+                txn.success
+                    .push(RequestOp::Range(RangeRequest { key: "k".into(), ..RangeRequest::default() }));
+            }
+        }
         _ => {}
     }
 }

@@ -12,13 +12,15 @@ use super::run::Run;
 
 /// The time limit of a simulation without a mutant.
 const SIMULATION_LIMIT: Duration = Duration::from_secs(600);
-/// The number of seeds in one run of the archive's or the accidents' simulation, whose seeds are short.
+/// The number of seeds in one run of a smaller simulation, whose seeds are short.
 const BATCH: usize = 10;
+/// The number of routes in one run of the guided search.
+const ROUTES: usize = 100;
 
 /// The sizes of the stages.
 #[derive(Debug, Args)]
 pub(crate) struct Sizes {
-    /// Number of seeds for each of the simulations of the core, the archive and accidents.
+    /// Number of seeds for each of the simulations of the core, the archive, accidents and tenants, and of routes for the guided search.
     #[arg(long, default_value_t = 500)]
     seeds: usize,
     /// Number of seeds of whole servers.
@@ -34,17 +36,20 @@ pub(crate) struct Sizes {
 
 impl Sizes {
     /// Returns the simulations, of which each has this budget for a mutant.
-    pub(crate) fn simulations(&self, programs: &Path, budget: Duration) -> [Stage; 5] {
+    pub(crate) fn simulations(&self, programs: &Path, budget: Duration) -> [Stage; 7] {
         let seeds = (1..=self.seeds).map(|seed| of_core(programs, &format!("batch --start {seed}")));
         let batches = |name| {
             let batch = |start| of_core(programs, &format!("{name} --start {start} --seeds {BATCH}"));
             (1..=self.seeds).step_by(BATCH).map(batch).collect()
         };
+        let search = |start| of_core(programs, &format!("explore --start {start} --runs {ROUTES} --jobs 1"));
         let servers = (1..=self.server_seeds).map(|seed| self.of_servers(programs, seed));
         [
             ("core", seeds.collect()),
             ("archive", batches("archive")),
             ("accidents", batches("accidents")),
+            ("tenants", batches("tenants")),
+            ("explore", (1..=self.seeds).step_by(ROUTES).map(search).collect()),
             ("exhaust", vec![of_core(programs, "exhaust --jobs 1")]),
             ("servers", servers.collect()),
         ]
@@ -117,6 +122,8 @@ mod tests {
             (20, "sim batch --start 20"),
             (2, "sim archive --start 11 --seeds 10"),
             (2, "sim accidents --start 11 --seeds 10"),
+            (2, "sim tenants --start 11 --seeds 10"),
+            (1, "sim explore --start 1 --runs 100 --jobs 1"),
             (1, "sim exhaust --jobs 1"),
             (2, "servers run 2"),
         ];

@@ -35,6 +35,24 @@ impl Run {
         }
     }
 
+    /// Checks that each lease of a restored cluster, which started at `start`, has had its full TTL since then.
+    pub(super) async fn check_full_ttls(&self, host: usize, start: u64) -> Result<(), String> {
+        let ResponseBody::LeaseLeases { leases } = self.ask(host, Request::LeaseLeases).await?.body else {
+            unreachable!("the request lists the leases")
+        };
+        for id in leases {
+            let found = self.ask(host, Request::LeaseTimeToLive { id, keys: false }).await?.body;
+            let age = (now() - start).div_ceil(SECOND).cast_signed();
+            if let ResponseBody::LeaseTimeToLive { ttl, granted_ttl, .. } = found
+                && ttl >= 0
+                && ttl + age < granted_ttl
+            {
+                self.journal.fail("lease", format_args!("{age} s after a restore, m{host} has {found:?}"));
+            }
+        }
+        Ok(())
+    }
+
     /// Demands the end of the leases that exist at present.
     pub(super) async fn demand_expiry(&self) {
         let era = self.era();

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::api::{PutRequest, RangeRequest, Request, RequestOp, ResponseBody, TxnRequest};
+use cairn_core::disk::BLOCK;
 use cairn_machine::world::now;
 use cairn_sim::history::convert::text;
 use cairn_sim::random::noise;
@@ -69,8 +70,10 @@ fn range(count_only: bool) -> Request {
 impl Run {
     /// Writes new keys in one transaction, and returns its revision.
     pub(super) async fn extend_ledger(&self, host: usize, count: u64) -> Result<i64, String> {
+        // Some rows need a leaf of several blocks, which damage can hit in part.
+        let padding = || self.dice.below(if self.dice.one_in(32) { 3 * BLOCK } else { 600 });
         let drafts: Vec<_> =
-            (0..count).map(|_| self.ledger.borrow_mut().draft("ledger/", self.dice.below(600))).collect();
+            (0..count).map(|_| self.ledger.borrow_mut().draft("ledger/", padding())).collect();
         let put = |(key, value): (String, String)| PutRequest {
             key: key.into(),
             value: value.into(),

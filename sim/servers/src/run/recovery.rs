@@ -222,10 +222,15 @@ impl Run {
         self.found(LAB, &[LAB]);
         match self.create_from_copies(way, LAB, survivors).await {
             Ok(expected) => {
+                let start = now();
                 self.start_unsupervised(LAB, &self.server_flags(LAB));
                 let read = async || self.read_ledger(LAB, &expected.certain, &expected.doubtful).await;
                 let (_, found) = self.demand("read after a drill", 0, read).await;
                 self.judge_losses(&expected, &Keys::from_iter(found));
+                if matches!(way, Recovery::Restore | Recovery::Export | Recovery::CopyDatabase) {
+                    self.demand("leases after a drill", 0, async || self.check_full_ttls(LAB, start).await)
+                        .await;
+                }
             }
             Err(error) => self.judge_refusal(way, survivors, &error),
         }
@@ -408,7 +413,11 @@ impl Run {
             }
         }
         if finished.exit == Exit::Code(0) && self.dice.one_in(8) {
-            self.execute(host, "cairnctl", args, None).await;
+            let digest = || self.machines[host].volume(|volume| volume.digest());
+            let before = digest();
+            if self.execute(host, "cairnctl", args, None).await.exit != Exit::Code(0) && digest() != before {
+                self.journal.fail("refusal", format_args!("the refused repetition of {args} changes files"));
+            }
         }
         finished.into_result()
     }

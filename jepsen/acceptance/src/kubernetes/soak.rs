@@ -1,4 +1,4 @@
-//! Runs a control plane for a long time, with TLS, the continuous archive, compactions and occasional faults.
+//! Runs a control plane for a long time, with TLS, compression, a limited prefix, the continuous archive, compactions and occasional faults.
 //!
 //! The first member is paused but never restarted, so a leak adds up there. Its memory, descriptors and disk use must
 //! level off, and so must the archive's size. All intervals are shares of the run, so that a short run sees as many
@@ -23,6 +23,10 @@ use crate::support::output;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const SOAKED: &str = "/api/v1/namespaces/default/configmaps?labelSelector=app%3Dsoak";
+/// The prefix of all of Kubernetes' keys.
+const PREFIX: &str = "/registry/";
+/// A run of two hours writes more than twice the limit of bytes, so its writes fail unless each compaction frees its history.
+const PREFIX_LIMITS: [&str; 3] = ["--bytes=200MiB", "--keys=10000", "--write-bytes-per-second=10MiB"];
 /// The widget whose changes the informer must see.
 const COUNTER: &str = "counter";
 const OBJECTS: usize = 1_000;
@@ -62,6 +66,7 @@ pub(crate) fn run() {
     flags.push(format!("--archive-base-interval={}s", 2 * interval));
     flags.push(format!("--archive-retention={}s", 4 * interval));
     site.store.restart_with(flags);
+    site.store.limit_prefix(PREFIX, PREFIX_LIMITS);
     for number in 0..OBJECTS {
         let metadata = json!({ "name": object_name(number), "labels": { "app": "soak" } });
         site.api.create(CONFIG_MAPS, &json!({ "metadata": metadata, "data": data(number) }));
@@ -88,6 +93,14 @@ pub(crate) fn run() {
     site.informer.await_state(&site.api, &site.api.list(WIDGETS).versions);
     assert_eq!(site.informer.take_history(), vec![format!("MODIFIED {COUNTER}"); done.changes]);
     site.check_works("soaked", 5);
+    for status in site.store.compression() {
+        println!("{status}");
+        let bytes = |field| status[field].as_u64().expect("a status has both sizes");
+        assert!(bytes("storedBytes") < bytes("plainBytes"), "a member does not compress");
+    }
+    let usage = site.store.only_prefix();
+    println!("{usage}");
+    assert!(usage["keys"].as_u64() >= Some(OBJECTS as u64), "the prefix does not count its keys");
     archive.wait_for(site.api.list(WIDGETS).revision.cast_signed()).expect("the last write is archived");
     output(archive.command("verify").arg("--all"));
     println!(

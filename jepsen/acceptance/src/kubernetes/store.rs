@@ -139,6 +139,27 @@ impl Store {
         output(self.etcdctl(&self.kubeadm.endpoints()).args(["convert", "finish"]));
     }
 
+    pub(super) fn limit_prefix(&self, prefix: &str, limits: [&str; 3]) {
+        wait_for("the limit of a prefix", || {
+            let mut command = self.etcdctl(&self.kubeadm.endpoints());
+            programs::run(command.args(["prefix", "limit", prefix]).args(limits))
+                .expect("etcdctl starts")
+                .into_result()
+        });
+    }
+
+    /// Returns the limits and the use of the only limited prefix.
+    pub(super) fn only_prefix(&self) -> Value {
+        wait_for("the list of prefixes", || self.query(&self.kubeadm.endpoints(), &["prefix", "list"]))["rows"][0].take()
+    }
+
+    /// Returns each member's stored and plain size.
+    pub(super) fn compression(&self) -> Vec<Value> {
+        let statuses =
+            wait_for("the sizes", || self.query(&self.kubeadm.endpoints(), &["compression", "status"]));
+        statuses.as_array().expect("the output is a list").clone()
+    }
+
     pub(super) fn plain_urls(&self) -> Vec<String> {
         self.kubeadm.hosts.iter().map(Host::plain_url).collect()
     }

@@ -87,7 +87,7 @@ pub struct Parity {
 }
 
 impl Parity {
-    /// Runs the scenario and prints a Markdown table. The table and the logs of each run stay in `directory`.
+    /// Runs the scenario and prints a table. The table and the logs of each run stay in `directory`.
     ///
     /// # Errors
     /// A case has no result, a limit is missed, or a cell is repeatably worse without a known reason.
@@ -121,7 +121,7 @@ impl Parity {
         let mut rows: String = outcomes.iter().map(|(name, outcome)| table::rows(name, outcome)).collect();
         rows.extend(measured.iter().map(|(name, outcome)| table::limit_row(name, outcome)));
         let reasons = table::reasons(outcomes.iter().flat_map(|(_, outcome)| outcome));
-        std::fs::write(directory.join("table.md"), format!("{head}{rows}\n{reasons}"))?;
+        std::fs::write(directory.join("table.tsv"), format!("{head}{rows}{reasons}"))?;
         println!("\n{reasons}\nthe table and the logs of the runs: {}", directory.display());
         conclude(&outcomes, &measured)
     }

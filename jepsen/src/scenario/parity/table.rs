@@ -1,4 +1,4 @@
-//! Formats the verdicts as a Markdown table. Its figures are those of each case's first round.
+//! Formats the verdicts as tab-separated values. Its figures are those of each case's first round.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,8 @@ use super::verdict::{Status, Verdict};
 const ERROR_CHARS_MAX: usize = 160;
 
 pub(super) fn head([candidate, release, etcd]: &[Server; 3]) -> String {
-    let servers = format!("Candidate: {} | Release: {} | {}", candidate.title, release.title, etcd.title);
-    format!("| Case | Cell | {servers} | Verdict |\n|---|---|---|---|---|---|\n")
+    let servers = format!("Candidate: {}\tRelease: {}\t{}", candidate.title, release.title, etcd.title);
+    format!("Case\tCell\t{servers}\tVerdict\n")
 }
 
 /// Returns a row for each cell that was harmed on any server, and one row for all others.
@@ -25,11 +25,7 @@ pub(super) fn rows(case: &str, outcome: &Result<Verdict>) -> String {
     let row = |title: &str, cell: &str| {
         let figures =
             |role| verdict.first.get(&role).map_or("not run".to_owned(), |tallies| tallies[cell].to_string());
-        format!(
-            "| {case} | {title} | {} | {} |\n",
-            Role::ALL.map(figures).join(" | "),
-            judgement(verdict, cell)
-        )
+        format!("{case}\t{title}\t{}\t{}\n", Role::ALL.map(figures).join("\t"), judgement(verdict, cell))
     };
     let is_unharmed = |cell: &&String| {
         let differs = verdict.differences.keys().any(|difference| difference.cell == **cell);
@@ -52,19 +48,19 @@ pub(super) fn limit_row(case: &str, outcome: &Result<Measurement>) -> String {
         Err(error) => return no_result(case, error),
     };
     let verdict =
-        if misses.is_empty() { String::new() } else { format!("**missed**: {}", quote(&misses.join("; "))) };
-    format!("| {case} | | {candidate} | not run | {} | {verdict} |\n", etcd.as_deref().unwrap_or("not run"))
+        if misses.is_empty() { String::new() } else { format!("MISSED: {}", quote(&misses.join("; "))) };
+    format!("{case}\t\t{candidate}\tnot run\t{}\t{verdict}\n", etcd.as_deref().unwrap_or("not run"))
 }
 
 fn no_result(case: &str, error: &Error) -> String {
-    format!("| {case} | | | | | **no result**: {} |\n", quote(&error.to_string()))
+    format!("{case}\t\t\t\t\tNO RESULT: {}\n", quote(&error.to_string()))
 }
 
 /// Returns the reasons to which the rows refer.
 pub(super) fn reasons<'a>(verdicts: impl Iterator<Item = &'a Verdict>) -> String {
     let statuses: Vec<&Status> = verdicts.flat_map(|verdict| verdict.differences.values()).collect();
     let used = KNOWN.iter().filter(|known| statuses.contains(&&Status::Known(known)));
-    used.map(|known| format!("- Reason {}: {}\n", number(known), known.reason)).collect()
+    used.map(|known| format!("# Reason {}: {}\n", number(known), known.reason)).collect()
 }
 
 fn judgement(verdict: &Verdict, cell: &str) -> String {
@@ -72,7 +68,7 @@ fn judgement(verdict: &Verdict, cell: &str) -> String {
     for (difference, status) in verdict.differences.iter().filter(|(difference, _)| difference.cell == cell) {
         let than = difference.than.name();
         let label = match status {
-            Status::Worse => format!("**worse than {than}**"),
+            Status::Worse => format!("WORSE than {than}"),
             Status::Known(known) => format!("worse than {than} for reason {}", number(known)),
             Status::NotRepeated => format!("not repeatably worse than {than}"),
         };
@@ -93,5 +89,5 @@ fn number(known: &Known) -> usize {
 
 fn quote(error: &str) -> String {
     let start: String = error.chars().take(ERROR_CHARS_MAX).collect();
-    format!("`{}`", start.replace(['\n', '|', '`'], " "))
+    format!("`{}`", start.replace(['\n', '\t', '`'], " "))
 }

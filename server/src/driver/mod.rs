@@ -5,7 +5,7 @@
 //! `Node::poll`, and dispatches the outputs to the [`Workers`]: the WAL thread, the storage thread, the read
 //! pool and the peer transport.
 //!
-//! The loop makes no decisions.
+//! The node makes all decisions about the replicated state; the loop only chooses when and on which thread work runs.
 //! The core's simulation has its own implementation of the same steps.
 
 mod census;

@@ -75,10 +75,11 @@ const LOAD: &str = "void (async () => {
     }
 })()";
 
-/// A script that fills the database until a put is rejected.
+/// A script that fills the database until a put is rejected. Random bytes do not compress.
 const FILL: &str = "(async () => {
+    const value = btoa(Array.from({ length: 1000000 }, () => String.fromCharCode(256 * Math.random())).join(''));
     for (let at = 0; at < 200; at++) {
-        const body = JSON.stringify({ key: btoa('/large/' + at), value: btoa('x'.repeat(1000000)) });
+        const body = JSON.stringify({ key: btoa('/large/' + at), value });
         const response = await fetch('/v3/kv/put', { method: 'POST', body });
         if (!response.ok) return (await response.json()).message;
     }

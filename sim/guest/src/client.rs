@@ -270,9 +270,15 @@ async fn unary(
             done(leases.lease_revoke(pb::LeaseRevokeRequest { id }).await?.get_ref().header)
         }
         Request::LeaseTimeToLive { id, keys } => {
-            done(leases.lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys }).await?.get_ref().header)
+            let pb::LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys } =
+                leases.lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys }).await?.into_inner();
+            (header, ResponseBody::LeaseTimeToLive { id, ttl, granted_ttl, keys })
         }
-        Request::LeaseLeases => done(leases.lease_leases(pb::LeaseLeasesRequest {}).await?.get_ref().header),
+        Request::LeaseLeases => {
+            let response = leases.lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner();
+            let leases = response.leases.iter().map(|lease| lease.id).collect();
+            (response.header, ResponseBody::LeaseLeases { leases })
+        }
         Request::MemberList { linearizable } => {
             let request = pb::MemberListRequest { linearizable };
             let response = ClusterClient::new(transport.clone()).member_list(request).await?.into_inner();

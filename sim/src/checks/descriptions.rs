@@ -7,10 +7,13 @@ use cairn_core::types::Index;
 
 use crate::history::{Op, Reply};
 use crate::model::{Digest, Model, Totals};
+use crate::options::Options;
 use crate::rule::Rule;
+use crate::time::SECOND;
 
 /// Checks a reply from an iteration that began and ended at the applied indexes `first` and `last`.
 pub(super) fn check_reply(
+    options: &Options,
     (first, last): (Index, Index),
     op: &Op,
     reply: &Reply,
@@ -19,6 +22,8 @@ pub(super) fn check_reply(
     let Ok(Response { header, body }) = reply else { return Ok(()) };
     let mut states = first.through(last).filter_map(|index| model.at(index)).peekable();
     let has_ttl = |id, ttl| model.granted_ttls.contains(&(id, ttl));
+    // Beside etcd, a new leader starts the clocks of the leases two election timeouts late.
+    let delay = if options.transition { (2 * options.election_timeout()).div_ceil(SECOND) as i64 } else { 0 };
     let is_right = match body {
         ResponseBody::Status(status) => {
             (first..=last).contains(&status.raft_applied_index)
@@ -32,7 +37,7 @@ pub(super) fn check_reply(
         }
         &ResponseBody::LeaseKeepAlive { id, ttl } => ttl == 0 || has_ttl(id, ttl),
         &ResponseBody::LeaseTimeToLive { id, ttl, granted_ttl, .. } => {
-            ttl == -1 || (0..=granted_ttl).contains(&ttl) && has_ttl(id, granted_ttl)
+            ttl == -1 || (0..=granted_ttl + delay).contains(&ttl) && has_ttl(id, granted_ttl)
         }
         _ => true,
     };

@@ -328,7 +328,7 @@ impl Checks {
     /// Checks a reply from the process that `observed` describes.
     pub(crate) fn check_reply(
         &mut self,
-        now: u64,
+        world: &World,
         observed: &ObservedProcess,
         op: &Op,
         reply: &Reply,
@@ -338,8 +338,8 @@ impl Checks {
         credentials::check_reply(observed.witnessed_after, op, reply, &self.model)?;
         auth::check_reply(first..=last, op, reply, &self.model)?;
         self.linearizability.check_reply(op, reply, &self.model)?;
-        descriptions::check_reply(observed.applied_range, op, reply, &self.model)?;
+        descriptions::check_reply(&world.options, observed.applied_range, op, reply, &self.model)?;
         self.agreement.check_reply(reply)?;
-        lease::check_reply(&mut self.leases, now, op, reply)
+        lease::check_reply(&mut self.leases, world.now, op, reply)
     }
 }

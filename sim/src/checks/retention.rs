@@ -43,10 +43,14 @@ impl Retention {
             Some(AutoCompaction::Revision(kept)) => {
                 revision <= newest - kept && previous.is_none_or(|at| has_passed(REVISION_INTERVAL, at))
             }
-            Some(AutoCompaction::Periodic(retention)) => self
-                .created
-                .get(&revision)
-                .is_some_and(|at| revision == 1 || has_passed(retention.as_nanos() as u64, *at)),
+            // Revision 1 is the empty store.
+            Some(AutoCompaction::Periodic(retention)) => {
+                revision == 1
+                    || self
+                        .created
+                        .get(&revision)
+                        .is_some_and(|at| has_passed(retention.as_nanos() as u64, *at))
+            }
         };
         if is_due {
             Ok(())

@@ -166,7 +166,7 @@ impl Requests {
         (operation.ret, operation.outcome) = (now, convert::outcome(&reply));
         world.trace.record(|recorded| recorded.complete(op.number, now, operation.outcome.clone()));
 
-        if let Err(mut violation) = checks.check_reply(now, &process.observed, &op, &reply) {
+        if let Err(mut violation) = checks.check_reply(world, &process.observed, &op, &reply) {
             violation.what += &format!("\n  request: {op:?}\n  reply: {reply:?}");
             violation.operations = vec![op.number];
             // If the reply is stale, the report also highlights the earlier operation that proves it.

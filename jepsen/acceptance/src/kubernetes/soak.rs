@@ -25,8 +25,8 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const SOAKED: &str = "/api/v1/namespaces/default/configmaps?labelSelector=app%3Dsoak";
 /// The prefix of all of Kubernetes' keys.
 const PREFIX: &str = "/registry/";
-/// A run of two hours writes more than twice the limit of bytes, so its writes fail unless each compaction frees its history.
-const PREFIX_LIMITS: [&str; 3] = ["--bytes=200MiB", "--keys=10000", "--write-bytes-per-second=10MiB"];
+/// A run of 30 minutes writes more than the limit of bytes, so its writes fail unless compactions free its history.
+const PREFIX_LIMITS: [&str; 3] = ["--bytes=100MiB", "--keys=10000", "--write-bytes-per-second=10MiB"];
 /// The widget whose changes the informer must see.
 const COUNTER: &str = "counter";
 const OBJECTS: usize = 1_000;
@@ -96,7 +96,7 @@ pub(crate) fn run() {
     for status in site.store.compression() {
         println!("{status}");
         let bytes = |field| status[field].as_u64().expect("a status has both sizes");
-        assert!(bytes("storedBytes") < bytes("plainBytes"), "a member does not compress");
+        assert!(bytes("storedBytes") < bytes("plainBytes") * 3 / 4, "a member does not compress");
     }
     let usage = site.store.only_prefix();
     println!("{usage}");
@@ -265,10 +265,11 @@ fn object_name(update: usize) -> String {
     format!("soak-{}", update % OBJECTS)
 }
 
-/// Returns the data of an update. The multiplier scatters the digits, so that they do not compress to nothing.
+/// Returns the data of an update. The multiplier scatters the digits, so that the lines compress to about half.
 fn data(update: usize) -> Value {
     let word = |index: usize| ((update * OBJECT_BYTES + index) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    let text: String = (0..OBJECT_BYTES / 16).map(|index| format!("{:016x}", word(index))).collect();
+    let line = |index| format!("feature.checksum.value: {:016x}\n", word(index));
+    let text: String = (0..OBJECT_BYTES / line(0).len()).map(line).collect();
     json!({ "text": text })
 }
 

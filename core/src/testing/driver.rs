@@ -134,6 +134,13 @@ impl<L: Log> Driver<L> {
                 self.complete(Task::Background, Input::Defragmented { result: Ok(()), size });
             }
             Output::InstallSnapshot => {
+                // The server has one storage thread, so none of its earlier reports can follow that of the install.
+                self.completions.extend(self.delayed.extract_if(.., |input| {
+                    matches!(
+                        input,
+                        Input::Flushed { .. } | Input::Compacted { .. } | Input::Defragmented { .. }
+                    )
+                }));
                 self.install_snapshot()?;
                 self.completions.push_back(Input::SnapshotInstalled { size: self.backend.size() });
             }

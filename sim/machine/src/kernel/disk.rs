@@ -8,7 +8,6 @@ use nix::libc::*;
 use super::paths::at_or_descriptor;
 use super::{Caller, Kernel, Outcome, Return, Wait};
 use crate::tracee::Call;
-use crate::world::now;
 
 /// A kind of call on a file or a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -101,7 +100,6 @@ impl Kernel {
     fn fail(&mut self, caller: Caller, operation: FileOperation, descriptor: u64) -> Return<()> {
         self.conditions.failing = None;
         self.conditions.failures += 1;
-        self.conditions.failed_at = now();
         match operation {
             FileOperation::Sync => {
                 let inode = self.file(caller, descriptor)?.inode;

@@ -69,8 +69,6 @@ pub struct Conditions {
     pub failing: Option<(FileOperation, u64)>,
     /// The number of operations that have failed in this way.
     pub failures: u64,
-    /// When the last of them failed.
-    pub failed_at: u64,
     /// The names of the threads that wait for sockets with epoll, and have also used the volume other than by a read.
     pub blocking_pollers: BTreeSet<String>,
     /// Overwriting needs free space too.
@@ -98,7 +96,6 @@ impl Default for Conditions {
             hanging: Vec::new(),
             failing: None,
             failures: 0,
-            failed_at: 0,
             blocking_pollers: BTreeSet::new(),
             copies_on_write: false,
             garble: None,

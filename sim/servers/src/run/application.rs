@@ -180,8 +180,7 @@ impl Run {
         let call = application.call(client, REQUEST_TIMEOUT * election, operation.clone());
         let Err(error) = self.call(call).await else { return Some(()) };
         // A file operation that is set to fail is a fault only once the server makes it.
-        let failures = self.machines[..HOSTS].iter().map(|machine| machine.conditions(|it| it.failed_at));
-        let failed_at = failures.max().unwrap_or_default();
+        let failed_at = (0..HOSTS).map(|host| self.host(host).failed_at).max().unwrap_or_default();
         let is_early =
             application.fault_at.get().is_some_and(|fault| start <= fault.max(failed_at) + GRACE * election);
         let exceeds_quota = self.plan.has(Setting::SmallQuota) && error.contains("database space exceeded");

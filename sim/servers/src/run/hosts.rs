@@ -64,6 +64,8 @@ pub(super) struct Host {
     pub(super) damage: Damage,
     /// The number of the machine's file operations that had failed when the current process started.
     pub(super) failures_at_start: u64,
+    /// When the server last exited because of such an operation.
+    pub(super) failed_at: u64,
     /// The size of the reserve when a fault last filled the disk.
     pub(super) reserve_bytes: u64,
     /// When the member last had no room for a snapshot.
@@ -418,6 +420,9 @@ impl Run {
                     None => self
                         .journal
                         .fail("needless exit", format_args!("m{host} exited with {code}: {error}")),
+                }
+                if excuse == Some(Excuse::FailedOperation) {
+                    self.host(host).failed_at = now();
                 }
                 if excuse == Some(Excuse::VoterBesideEtcd) {
                     self.host(host).harm = Harm::Severe;

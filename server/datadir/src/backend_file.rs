@@ -140,16 +140,16 @@ impl BackendFile {
 
 impl DiskFile for BackendFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
+        Ok(retry_once(|| self.file.metadata())?.len())
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         cairn_platform::background::pause();
-        self.cache.read(&self.file, offset, buf)
+        retry_once(|| self.cache.read(&self.file, offset, buf))
     }
 
     fn read_cached_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<Option<usize>> {
-        self.cache.read_cached(&self.file, offset, buf)
+        retry_once(|| self.cache.read_cached(&self.file, offset, buf))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -190,6 +190,15 @@ impl Drop for BackendFile {
             let _ = cairn_platform::background::spawn("reclaim", move || shrink(&file));
         }
     }
+}
+
+/// Repeats a failed read, because the engine takes every error for damage, and the member then restarts. A network disk
+/// can fail one request while it changes its path. A failed write or sync must never be repeated.
+fn retry_once<T>(mut read: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    read().or_else(|error| {
+        tracing::warn!(%error, "cannot read the database; trying again");
+        read()
+    })
 }
 
 /// Truncates a file in steps, and syncs after each step.

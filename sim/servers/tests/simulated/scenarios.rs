@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_core::rng::Rng;
 use cairn_harness::random_text;
 use cairn_machine::world::{self, sleep};
-use cairn_machine::{Conditions, Exit, Finished, Machine, Process, Program, Trigger, Volume};
+use cairn_machine::{Conditions, Exit, FileOperation, Finished, Machine, Process, Program, Trigger, Volume};
 use cairn_servers::Programs;
 use cairn_sim::time::{MS, SECOND};
 use madsim::time::timeout;
@@ -344,6 +344,23 @@ fn a_member_outlives_a_full_volume_that_copies_on_write() {
             assert_eq!(host.has_key().await, Ok(true), "{free_blocks} free blocks");
         });
     }
+}
+
+#[test]
+fn one_failed_read_of_the_database_does_not_restart_the_member() {
+    simulate(1, async |[host]| {
+        let (server, log) = host.machine.spawn(host.server("--data-dir=/data --scrub-interval=1s"));
+        let log = madsim::task::spawn(Finished::collect(log));
+        host.put().await;
+        sleep(12 * SECOND).await;
+        host.machine.conditions(|conditions| conditions.failing = Some((FileOperation::Read, 0)));
+        sleep(5 * SECOND).await;
+        assert_eq!(host.machine.conditions(|conditions| conditions.failures), 1);
+        assert_eq!(host.has_key().await, Ok(true));
+        server.kill();
+        let log = log.await.unwrap().text;
+        assert!(log.contains("trying again") && !log.contains("restarting the member"), "{log}");
+    });
 }
 
 #[test]

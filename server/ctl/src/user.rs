@@ -258,6 +258,9 @@ async fn add(client: &Client, args: AddArgs) -> Outcome {
     } else if let Some((name, password)) = given.split_once(':') {
         if name.is_empty() {
             return Err(CtlError::args("empty user name is not allowed"));
+        } else if password.is_empty() {
+            // An unset variable in `root:$PASSWORD` would admit anybody.
+            return Err(CtlError::args("empty password"));
         }
         (name.to_owned(), password.to_owned())
     } else {

@@ -36,6 +36,7 @@ fn a_missing_password_is_not_an_empty_one() {
             run_with_input(&mut Tool::Cairnctl.command_at(&url, "user add ann --interactive=false"), input);
         assert!(add.into_result().unwrap_err().contains("empty password"));
     }
+    assert!(try_ctl(&url, "user add ann:").unwrap_err().contains("empty password"));
     assert_eq!(ctl(&url, "user list"), "");
 }
 

@@ -15,7 +15,7 @@ fn commands() -> Vec<Step> {
         "user add root:pw",
         "user add root:pw",
         "user add :pw",
-        "user add x:",
+        "user add x:x",
         "user add",
         "user add np --no-password",
         "user add given --new-user-password secret",

@@ -102,8 +102,9 @@ impl Peers {
         if missing.is_empty() {
             return Ok(());
         }
+        let remedy = if feature == Feature::Converted { "start Cairn on" } else { "upgrade or start" };
         Err(Error::NotSupported(format!(
-            "the first use of \"{}\" needs the support of every member, and has none from {}: upgrade or start \
+            "the first use of \"{}\" needs the support of every member, and has none from {}: {remedy} \
              these members, or remove them, and try again",
             feature.name(),
             missing.join(", ")

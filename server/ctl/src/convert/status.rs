@@ -11,10 +11,13 @@ use crate::output::{Format, print_line};
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 pub(super) async fn run(client: &Client, words: &Words) -> Outcome {
+    if !words.args.is_empty() {
+        return Err(CtlError::args("convert status takes no arguments"));
+    }
     let urls = urls(client.endpoints().await?, client.global.is_secure());
-    let ([url], []) = (urls.as_slice(), words.args.as_slice()) else {
+    let [url] = urls.as_slice() else {
         return Err(CtlError::args(
-            "convert status takes no arguments, and a Cairn member as the only endpoint",
+            "convert status reports on one member: give a Cairn member as the only endpoint",
         ));
     };
     let status = fetch_report(client, url).await?.ok_or_else(|| {

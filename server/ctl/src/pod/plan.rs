@@ -59,8 +59,9 @@ pub(super) fn next_step(
         (Record::Cluster(id), Some((running, members))) if id == running => members,
         (Record::Cluster(id), _) => {
             return Err(format!(
-                "this pod has no data, and no quorum of cluster {id:x} responds; if all of its volumes are gone for good, \
-                 delete the ConfigMap {}-cluster to allow a new cluster",
+                "this pod has no data, and no quorum of cluster {id:x} responds; if that quorum is lost, use \
+                 cairnctl recover on the volumes that are left (docs/statefulset.md, \"A lost quorum\"); only if all \
+                 volumes are gone for good, delete the ConfigMap {}-cluster to allow a new cluster",
                 pod.set
             ));
         }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use cairn_core::go::format_duration;
 use console::{Alignment, measure_text_width, pad_str};
 use serde_json::Value;
@@ -22,6 +23,9 @@ enum Unit {
     Text,
     Count,
     Bytes,
+    /// Bytes in the units in which operators give limits, and in which `doctor` reports them.
+    BinaryBytes,
+    BinaryBytesPerSecond,
     Micros,
     Seconds,
     /// A percentage of the same field of the total.
@@ -77,12 +81,12 @@ const RESOURCES: &[Layout] = &[
 
 const LIMITS: &[Layout] = &[
     ("NUMBER", "number", Unit::Count),
-    ("USED", "bytes", Unit::Bytes),
-    ("HISTORY", "historyBytes", Unit::Bytes),
-    ("LIMIT", "bytesMax", Unit::Bytes),
+    ("USED", "bytes", Unit::BinaryBytes),
+    ("HISTORY", "historyBytes", Unit::BinaryBytes),
+    ("LIMIT", "bytesMax", Unit::BinaryBytes),
     ("KEYS", "keys", Unit::Count),
     ("KEY LIMIT", "keysMax", Unit::Count),
-    ("RATE LIMIT", "writeBytesPerSecond", Unit::Bytes),
+    ("RATE LIMIT", "writeBytesPerSecond", Unit::BinaryBytesPerSecond),
     ("REVERTING TO", "revertingTo", Unit::Count),
 ];
 
@@ -154,6 +158,8 @@ impl Column {
             Unit::Amount => number(value).to_string(),
             Unit::Count => value.as_number().map_or_else(|| "0".to_owned(), ToString::to_string),
             Unit::Bytes => size(number(value)),
+            Unit::BinaryBytes => ByteSize(number(value)).display().iec().to_string(),
+            Unit::BinaryBytesPerSecond => format!("{}/s", ByteSize(number(value)).display().iec()),
             Unit::Micros if number(value) < 1_000_000 => format!("{:.1}ms", number(value) as f64 / 1e3),
             Unit::Micros => format!("{:.1}s", number(value) as f64 / 1e6),
             Unit::Seconds => format_duration(Duration::from_secs(number(value))),
@@ -201,5 +207,12 @@ mod tests {
         for part in ["/start", "/end", "75%", "1.5ms", "10.0.0.1", "scheduler"] {
             assert!(lines[1].contains(part), "{part} in {lines:#?}");
         }
+    }
+
+    #[test]
+    fn limits_have_binary_units() {
+        let row = json!({ "name": "/a/", "bytesMax": 2_u64 << 30, "writeBytesPerSecond": 5 << 20 });
+        let lines = table(&json!({ "view": "limits", "rows": [row] }), "", usize::MAX);
+        assert!(lines[1].contains("2.0 GiB") && lines[1].contains("5.0 MiB/s"), "{lines:#?}");
     }
 }

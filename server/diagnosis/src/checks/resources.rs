@@ -131,8 +131,8 @@ fn advice(resource: Resource) -> &'static str {
              --response-buffer-bytes."
         }
         Resource::Logins | Resource::PasswordCpu => {
-            "A password check costs as much as a thousand reads. Make the client log in once and keep its token, or give \
-             it a certificate."
+            "A password check costs as much as a thousand reads. Make the client log in once and keep its token, or let \
+             it use a certificate without a password."
         }
         Resource::Cpu => "Limit the busiest client, or give the member more cores.",
         _ => {

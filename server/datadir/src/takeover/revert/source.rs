@@ -117,13 +117,16 @@ impl Source {
         }
         let voters = Voters::of(state.state().cluster());
         if voters.voters != [ids.member_id] || !voters.learners.is_empty() {
-            let reason = match state.state().uses(Feature::Converted) {
-                true => "its log has the finish of the conversion",
-                false => "its cluster is not in a conversion",
+            let (reason, undo) = match state.state().uses(Feature::Converted) {
+                true => ("its log has the finish of the conversion", ""),
+                false => (
+                    "its cluster is not in a conversion",
+                    ". If the others have never left etcd, run cairnctl takeover undo",
+                ),
             };
             return Err(format!(
                 "the member is not the only one of its cluster, and {reason}, so etcd cannot work with the others; \
-                 remove them first, or {RESTORE}. If the others have never left etcd, run cairnctl takeover undo"
+                 remove them first, or {RESTORE}{undo}"
             ));
         }
         if state.state().is_migrating() {

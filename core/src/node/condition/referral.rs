@@ -74,7 +74,6 @@ impl Need {
             Request::MemberList { linearizable } => read(!linearizable),
             Request::V2(V2Request::Get { quorum, .. }) => read(!quorum),
             Request::Alarm(alarm) if alarm.action == AlarmAction::Get => Self::Alarms,
-            Request::Alarm(alarm) if alarm.alarm.is_none() => return None,
             Request::Put(_)
             | Request::DeleteRange(_)
             | Request::Txn(_)

@@ -1,5 +1,7 @@
 //! Scripted runs, which need the operator, the clients or the judge.
 
+use cairn_core::api::{AlarmAction, AlarmRequest, Request};
+use cairn_core::types::MemberId;
 use cairn_machine::FileOperation;
 use cairn_machine::world::sleep;
 use cairn_sim::fault::Fault;
@@ -118,6 +120,23 @@ fn a_full_member_that_needs_a_snapshot_cannot_replace_a_voter_whose_removal_is_i
         run.audit().await;
         assert_eq!(run.journal.report().excuses.get(&Excuse::FullStandIn), Some(&1));
         run.host(other).standing = Standing::Voter;
+    });
+}
+
+/// The Go client sends this request when it disarms all alarms beside a sick member.
+#[test]
+fn disarming_an_alarm_without_a_type_shows_no_old_revision() {
+    simulate(&[], async |run| {
+        let leader = run.era().leader.get();
+        let sick = (leader + 1) % 3;
+        run.machines[sick].conditions(|conditions| conditions.hanging.extend(FileOperation::ALL));
+        run.faults.add(sick, Effect::StuckDisk, u64::MAX);
+        for _ in 0..3 {
+            run.demand("a write", 0, async || run.extend_ledger(sick, 1).await).await;
+        }
+        let shown = run.ask(leader, Request::Status).await.unwrap().header.revision;
+        let disarm = AlarmRequest { action: AlarmAction::Deactivate, member_id: MemberId::NONE, alarm: None };
+        assert_eq!(run.ask(sick, Request::Alarm(disarm)).await.unwrap().header.revision, shown);
     });
 }
 

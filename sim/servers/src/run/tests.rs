@@ -126,14 +126,13 @@ fn a_full_member_that_needs_a_snapshot_cannot_replace_a_voter_whose_removal_is_i
 /// The Go client sends this request when it disarms all alarms beside a sick member.
 #[test]
 fn disarming_an_alarm_without_a_type_shows_no_old_revision() {
-    simulate(&[], async |run| {
-        let leader = run.era().leader.get();
-        let sick = (leader + 1) % 3;
-        run.machines[sick].conditions(|conditions| conditions.hanging.extend(FileOperation::ALL));
-        run.faults.add(sick, Effect::StuckDisk, u64::MAX);
-        for _ in 0..3 {
-            run.demand("a write", 0, async || run.extend_ledger(sick, 1).await).await;
-        }
+    simulate_if(&[], keeps_little, async |run| {
+        let (leader, sick, _) = leave_behind(run).await;
+        // The member cannot store the snapshot that it needs.
+        run.faults.add(sick, Effect::FullDisk, u64::MAX);
+        run.machines[sick].volume(|volume| volume.occupied = volume.capacity);
+        run.end_faults(|fault| matches!(fault.effect, Effect::CutTo(_)));
+        run.demand("a write", 0, async || run.extend_ledger(sick, 1).await).await;
         let shown = run.ask(leader, Request::Status).await.unwrap().header.revision;
         let disarm = AlarmRequest { action: AlarmAction::Deactivate, member_id: MemberId::NONE, alarm: None };
         assert_eq!(run.ask(sick, Request::Alarm(disarm)).await.unwrap().header.revision, shown);

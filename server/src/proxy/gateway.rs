@@ -15,6 +15,9 @@ use cairn_client::dial::Dialer;
 use cairn_client::srv::{self, Record};
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_net::listener::RawListener;
+// Only Linux can splice sockets.
+#[cfg(not(target_os = "linux"))]
+use tokio::io::copy_bidirectional as relay;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -22,6 +25,7 @@ use tokio::time::{sleep, timeout};
 use super::flags::GatewayOptions;
 use super::learned::{AdvertisedUrl, is_own, list_members};
 use super::probe::Probe;
+#[cfg(target_os = "linux")]
 use super::relay::relay;
 use crate::guards::{Guards, Role};
 use crate::log::{self, LogConfig, LogFormat, LogLevel, LogOutput};

@@ -12,6 +12,7 @@ mod http;
 mod learned;
 mod peers_file;
 mod probe;
+#[cfg(target_os = "linux")]
 mod relay;
 
 use std::process::ExitCode;

@@ -75,6 +75,8 @@ impl Confirmation {
 pub(crate) struct RollCalls {
     /// The call and the deadline of each request to finish.
     calls: BTreeMap<CommandId, (Index, Time)>,
+    /// Whether a snapshot has been sent since the last call. Its receiver would acknowledge the calls without having them.
+    are_outdated: bool,
     /// Whether this leader has appended a call since its last dismissal.
     has_called: bool,
 }
@@ -91,24 +93,32 @@ pub(crate) enum RollCall {
 }
 
 impl RollCalls {
-    /// Records that the last entry of the log is the call for a request.
+    /// Records that the last entry of the log is the call for a request. It also replaces all outdated calls, because an entry
+    /// for each could push members out of the log again. A replacement keeps the deadline.
     pub(crate) fn start(&mut self, replica: &Replica, id: CommandId) {
         // A request that has timed out is not polled again.
         self.calls.retain(|_, (_, deadline)| replica.now <= *deadline);
         let deadline = replica.now + replica.config.election_timeout() * ROLL_CALL_TIMEOUTS;
-        self.calls.insert(id, (replica.consensus.last(), deadline));
+        let last = replica.consensus.last();
+        if std::mem::take(&mut self.are_outdated) {
+            self.calls.values_mut().for_each(|(index, _)| *index = last);
+        }
+        self.calls.entry(id).or_insert((last, deadline));
         self.has_called = true;
     }
 
     /// Returns the state of a request's roll call, and forgets one that has ended.
     pub(crate) fn poll(&mut self, replica: &Replica, id: CommandId) -> RollCall {
         let Some(&(index, deadline)) = self.calls.get(&id) else { return RollCall::Due };
+        let is_late = replica.now > deadline;
+        if self.are_outdated && !is_late {
+            return RollCall::Due;
+        }
         let members = replica.state.cluster().members();
         let silent: Vec<String> = members
             .filter(|member| member.id != replica.id() && replica.consensus.matched(member.id) < index)
             .map(|member| format!("{:x} ({})", member.id, member.name))
             .collect();
-        let is_late = replica.now > deadline;
         if !is_late && !silent.is_empty() {
             return RollCall::Open;
         }
@@ -132,9 +142,9 @@ impl RollCalls {
         self.has_called = false;
     }
 
-    /// Repeats the calls, because a member that gets a snapshot would acknowledge them without having them.
+    /// Demands another call, because a member gets a snapshot.
     pub(crate) fn repeat(&mut self) {
-        self.calls.clear();
+        self.are_outdated = true;
     }
 
     /// Ends all roll calls, because another leader may replace their entries.

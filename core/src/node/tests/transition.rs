@@ -104,6 +104,27 @@ fn the_transition_ends_only_if_all_members_respond_to_the_request() {
     assert_eq!(cluster.call(leader, FINISH), Ok(ResponseBody::Done));
 }
 
+#[test]
+fn snapshots_neither_prolong_nor_multiply_the_calls_of_a_finish() {
+    let (mut cluster, leader, follower) = in_transition(true);
+    cluster.faults.isolated.insert(follower);
+    let requests = [(); 5].map(|()| cluster.enqueue(leader, Caller::Internal, FINISH, None));
+    cluster.run(Duration::from_millis(200));
+    let last = |cluster: &TestCluster| cluster.members[&leader].node.replica.consensus.last();
+    for round in 0..20 {
+        let before = last(&cluster);
+        cluster.member(leader).node.proposals.roll_calls.repeat();
+        cluster.run(Duration::from_millis(200));
+        // The first rounds precede the deadline. A later one appends the dismissal.
+        let appended = last(&cluster).0 - before.0;
+        assert!(appended == 1 || appended == 0 && round > 10, "{appended} entries in round {round}");
+    }
+    for request in requests {
+        let refused = cluster.take_reply(request).unwrap().unwrap_err().to_string();
+        assert!(refused.contains(&format!("in time from {follower:x}")), "{refused}");
+    }
+}
+
 fn is_bound(cluster: &TestCluster, id: MemberId) -> bool {
     let consensus = &cluster.members[&id].node.replica.consensus;
     let log = consensus.log();

@@ -24,9 +24,10 @@ use super::WatchHub;
 use crate::api::WatchResponse;
 use crate::backend::no_wait;
 use crate::error::Fatal;
+use crate::work;
 
-/// One slice reads the changes of this many new ranges, each within a window's rows.
-const RESUMED_RANGES_MAX: usize = 16;
+/// A slice reads the changes of no further range once it has done this much work for each row that a window may have.
+const RESUMED_WORK_PER_ROW: usize = 8;
 
 /// The result of advancing one watcher.
 enum Advance {
@@ -42,12 +43,10 @@ impl WatchHub {
     /// Serves one slice of the new watchers from the changes of their own keys. The others stay for the shared windows.
     pub(super) fn serve_resumed(&mut self, store: &dyn HistoryReader) -> Result<(), Fatal> {
         let rows_max = self.options.catch_up_rows_max;
+        let slice_end = work::done() + (RESUMED_WORK_PER_ROW * rows_max) as u64;
         let mut windows = BTreeMap::new();
         for _ in 0..self.options.catch_up_watchers_max {
-            let Some((stream, watch_id)) = self.resumed.pop_front_if(|_| windows.len() < RESUMED_RANGES_MAX)
-            else {
-                break;
-            };
+            let Some((stream, watch_id)) = self.resumed.pop_front() else { break };
             let Some(state) = self.streams.get(&stream) else { continue };
             let Some(&Watcher { group, next, .. }) = state.watchers.get(&watch_id) else { continue };
             if state.parked
@@ -59,6 +58,10 @@ impl WatchHub {
             }
             let window = match windows.entry((self.groups.serial(group), next)) {
                 Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(_) if work::done() >= slice_end => {
+                    self.resumed.push_front((stream, watch_id));
+                    break;
+                }
                 Entry::Vacant(unknown) => {
                     let range = &self.groups.interest(group).range;
                     let changes = no_wait::attempt(|| store.range_changes(range, next, rows_max))?.flatten();

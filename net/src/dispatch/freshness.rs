@@ -3,11 +3,13 @@
 //! A peer's answer may show a client any part of a newer state, and only keys have revisions. So each such answer makes the
 //! local state doubtful, until a quorum has confirmed that the member has caught up. The state of a member that began empty
 //! is doubtful too. [`is_exempt`] lists the requests that need no check.
+//!
+//! The leader's answer about a lease cannot wait for that check. It shows no state but the revision, which is raised instead.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_core::api::Request;
+use cairn_core::api::{Request, Response};
 use cairn_core::error::Error;
 use cairn_core::node::condition::Need;
 
@@ -19,12 +21,26 @@ use crate::dispatch::handle::{MemberStatus, Start};
 pub(super) struct Freshness {
     shown: AtomicU64,
     confirmed: AtomicU64,
+    /// The highest revision in those answers.
+    revision: AtomicI64,
 }
 
 impl Freshness {
     /// Records a peer's answer before a client gets it.
     pub(super) fn record_answer(&self) {
         self.shown.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Records the revision in a peer's answer before a client gets it.
+    pub(super) fn record_revision(&self, revision: i64) {
+        self.revision.fetch_max(revision, Ordering::SeqCst);
+    }
+
+    /// Gives the response about a lease the highest revision that a peer has shown, unless it has a higher one.
+    pub(super) fn raise_revision(&self, request: &Request, response: &mut Response) {
+        if Need::of(request) == Some(Need::Renewal) {
+            response.header.revision = response.header.revision.max(self.revision.load(Ordering::SeqCst));
+        }
     }
 
     pub(super) fn is_current(&self, status: &MemberStatus) -> bool {
@@ -44,7 +60,7 @@ impl Dispatcher {
     /// # Errors
     /// The node refuses reads, or no quorum has confirmed its state within the timeout.
     pub(crate) async fn confirm(&self, timeout: Option<Duration>) -> Result<(), Error> {
-        let Freshness { shown, confirmed } = &self.0.freshness;
+        let Freshness { shown, confirmed, .. } = &self.0.freshness;
         let before = shown.load(Ordering::SeqCst);
         self.local().barrier(timeout).await?;
         confirmed.fetch_max(before, Ordering::SeqCst);

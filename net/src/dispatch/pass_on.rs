@@ -41,12 +41,15 @@ impl Dispatcher {
             let run = async {
                 if is_read { dispatcher.read(&passed, None).await } else { dispatcher.write(&passed).await }
             };
-            let result = tokio::select! {
+            let mut result = tokio::select! {
                 biased;
                 () = sender.closed() => Err(Error::TimeoutConnectionLost),
                 result = run => result,
             };
             drop(in_flight);
+            if let Ok(reply) = &mut result {
+                dispatcher.0.freshness.raise_revision(&passed.request, &mut reply.response);
+            }
             if let Some(entry) = audit {
                 entry.end_with_response(result.as_ref().map(|reply| &reply.response));
             }
@@ -178,6 +181,7 @@ impl Dispatcher {
     }
 
     fn reply(&self, mut response: Response, large: Option<LargeReply>) -> Reply {
+        self.0.freshness.record_revision(response.header.revision);
         // Tools learn from the header which member an endpoint is.
         response.header.member_id = self.local().with_status(|status| status.member_id);
         Reply { response, view: None, large }

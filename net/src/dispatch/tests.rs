@@ -282,6 +282,20 @@ async fn a_report_describes_the_member_itself() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_answer_about_a_lease_needs_no_current_state_and_shows_no_old_revision() {
+    let (dispatcher, mut sick) = cut_off_behind_its_clients().await;
+    for request in [Request::LeaseKeepAlive { id: 1 }, Request::LeaseTimeToLive { id: 1, keys: false }] {
+        for own in [HEADER.revision - 1, HEADER.revision + 1] {
+            let response = dispatcher.request(request.clone(), None);
+            let mut reply = empty_reply();
+            reply.response.header.revision = own;
+            sick.next_request().await.1.send(Ok(reply).into());
+            assert_eq!(response.await.unwrap().response.header.revision, own.max(HEADER.revision));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_local_answer_is_older_than_one_that_a_client_has_seen() {
     let (dispatcher, mut sick) = cut_off_behind_its_clients().await;
     let requests = [

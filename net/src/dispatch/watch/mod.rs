@@ -275,6 +275,7 @@ async fn read_answers(
         match answer {
             Ok(Answer::Watched(mut batch)) => {
                 dispatcher.0.freshness.record_answer();
+                dispatcher.0.freshness.record_revision(batch.response.revision);
                 batch.response.events = dispatcher.0.recent_events.share(batch.response.events);
                 drop(out.send(batch));
             }

@@ -38,11 +38,12 @@ pub(crate) fn run(RevertArgs { data_dir, wal_dir, if_present }: &RevertArgs) -> 
         revert::Outcome::Etcd => return print_line(&format!("{data_dir} has etcd's files: nothing to do.")),
         revert::Outcome::Reverted(summary) => summary,
     };
-    let RevertSummary { ids, term, last, has_peers } = summary;
+    let RevertSummary { ids, term, last, has_peers, version } = summary;
     print_line(&format!(
         "Reverted member {:x} of cluster {:x}, with term {term} and last index {last}.",
         ids.member_id, ids.cluster_id
     ))?;
     let release = if has_peers { "The release of etcd that the cluster ran last" } else { "etcd 3.4 to 3.7" };
-    print_line(&format!("{release} can start on {data_dir}."))
+    let version = version.map(|version| format!(" The cluster version is {version}.")).unwrap_or_default();
+    print_line(&format!("{release} can start on {data_dir}.{version}"))
 }

@@ -45,6 +45,8 @@ pub struct RevertSummary {
     pub last: Index,
     /// Whether the member has peers, and therefore needs the release of etcd that its cluster runs.
     pub has_peers: bool,
+    /// The cluster version of etcd, if the member was in a transition.
+    pub version: Option<String>,
 }
 
 /// Returns whether a revert would return the member to its place in a transition.
@@ -90,8 +92,14 @@ pub fn revert(dir: &DataDir) -> Result<Outcome, String> {
         .settle()
         .map_err(|error| format!("the revert of {root} is not complete: {error}; run it again"))?;
     swapped.map_err(unchanged)?;
-    let Source { raft, is_in_transition, .. } = source;
+    let Source { raft, is_in_transition, version, .. } = source;
     let has_peers = is_in_transition || raft.voters.voters.len() > 1;
     let last = raft.entries.last().map_or(raft.start.index, |entry| entry.index);
-    Ok(Outcome::Reverted(RevertSummary { ids: raft.ids, term: raft.hard_state.term, last, has_peers }))
+    Ok(Outcome::Reverted(RevertSummary {
+        ids: raft.ids,
+        term: raft.hard_state.term,
+        last,
+        has_peers,
+        version,
+    }))
 }

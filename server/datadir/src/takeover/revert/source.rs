@@ -42,6 +42,8 @@ pub(super) struct Source {
     pub(super) rows: Snapshot,
     pub(super) revision: i64,
     pub(super) is_in_transition: bool,
+    /// The cluster version of etcd, in a transition.
+    pub(super) version: Option<String>,
 }
 
 impl Source {
@@ -77,11 +79,12 @@ impl Source {
         }
         let voters = Voters::of(cluster);
         let entries = log.entries.iter().map(carried_entry).collect::<Result<_, _>>()?;
+        let version = state.state().cluster_version().map(str::to_owned);
         let view = state.pin();
         let revision = view.revision();
         let rows = Snapshot::new(view)?.for_member_of_etcd(&voters)?;
         let raft = RaftState { ids, hard_state: log.hard_state, start: log.log_start, voters, entries };
-        Ok(Self { raft, rows, revision, is_in_transition: true })
+        Ok(Self { raft, rows, revision, is_in_transition: true, version })
     }
 
     /// The other members may have been restored by etcd's tool, whose log begins one entry earlier than Cairn's.
@@ -97,7 +100,7 @@ impl Source {
         let rows = Snapshot::new(view)?.with_raft_state(&voters)?.with_index(start.index);
         let hard_state = HardState { commit: start.index, ..log.hard_state };
         let raft = RaftState { ids, hard_state, start, voters, entries: Vec::new() };
-        Ok(Self { raft, rows, revision, is_in_transition: false })
+        Ok(Self { raft, rows, revision, is_in_transition: false, version: None })
     }
 
     fn of_only_member(
@@ -140,7 +143,7 @@ impl Source {
         let rows = Snapshot::new(view)?.with_raft_state(&voters)?;
         let hard_state = HardState { commit: start.index, ..log.hard_state };
         let raft = RaftState { ids, hard_state, start, voters, entries: Vec::new() };
-        Ok(Self { raft, rows, revision, is_in_transition: false })
+        Ok(Self { raft, rows, revision, is_in_transition: false, version: None })
     }
 }
 

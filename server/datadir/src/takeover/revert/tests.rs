@@ -115,7 +115,8 @@ fn finish() -> Bytes {
 #[test]
 fn a_member_of_a_transition_keeps_its_vote_and_its_uncommitted_entries() {
     let member = Stopped::new(3, true, &[carrying("committed"), Bytes::new(), carrying("last")]);
-    assert!(matches!(revert(&member.dir), Ok(Outcome::Reverted(_))));
+    let Ok(Outcome::Reverted(summary)) = revert(&member.dir) else { panic!("the member is not reverted") };
+    assert_eq!(summary.version.as_deref(), Some("3.6.0"));
     let log = EtcdLog::open(member.dir.wal()).unwrap();
     assert_eq!((log.metadata, log.hard_state), (member.ids, member.hard_state));
     assert_eq!(log.snapshots.last(), Some(&member.start));

@@ -70,11 +70,13 @@ pub enum Point {
     ReturnedToEtcd,
     MajorityWithStoppedVoter,
     Audited,
+    CrowdCaughtUp,
+    ShrunkToOneVoter,
 }
 
 impl Point {
     /// All variants, in order.
-    pub const ALL: [Self; 55] = [
+    pub const ALL: [Self; 57] = [
         Self::MessageLost,
         Self::MessageDuplicated,
         Self::MessageReordered,
@@ -130,6 +132,8 @@ impl Point {
         Self::ReturnedToEtcd,
         Self::MajorityWithStoppedVoter,
         Self::Audited,
+        Self::CrowdCaughtUp,
+        Self::ShrunkToOneVoter,
     ];
 }
 

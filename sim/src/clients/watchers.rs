@@ -26,6 +26,8 @@ use crate::world::{Event, Tag, World};
 const NO_WATCHER: i64 = -1;
 /// In a recovered cluster, a response may be this late.
 const DELAY_MAX: u64 = 5 * SECOND;
+/// The size of a crowd, per member.
+const CROWD: usize = 16;
 
 #[derive(Debug)]
 struct Watcher {
@@ -47,6 +49,23 @@ struct Watcher {
 }
 
 impl Watcher {
+    /// Returns the watcher with this number, which has no stream yet.
+    fn new(seed: u64, number: usize, identity: Identity) -> Self {
+        let mut rng = Rng::derive(seed, &[11, number as u64]);
+        Self {
+            is_slow: rng.chance(1, 4),
+            rng,
+            identity,
+            request: WatchCreateRequest::default(),
+            stream: 0,
+            checker: None,
+            permission: WatchPermission::default(),
+            fragments: Vec::new(),
+            asked_at: None,
+            heard_at: 0,
+        }
+    }
+
     /// Returns the complete response, unless more of its fragments follow.
     fn assemble(&mut self, response: &WatchResponse) -> Result<Option<WatchResponse>, Violation> {
         // The response to a progress request and the refusal of a watcher have no watcher's ID.
@@ -119,24 +138,34 @@ impl Watchers {
         }
         let mut watchers = Vec::new();
         for (watcher, identity) in identities.into_iter().enumerate() {
-            let mut rng = Rng::derive(world.options.seed, &[11, watcher as u64]);
-            watchers.push(Watcher {
-                is_slow: rng.chance(1, 4),
-                rng,
-                identity,
-                request: WatchCreateRequest::default(),
-                stream: 0,
-                checker: None,
-                permission: WatchPermission::default(),
-                fragments: Vec::new(),
-                asked_at: None,
-                heard_at: 0,
-            });
+            watchers.push(Watcher::new(world.options.seed, watcher, identity));
             world.schedule(SECOND, Event::WatchOpen { watcher });
             world.schedule(2 * SECOND, Event::WatchPoll { watcher });
         }
         let asks_for_progress = Rng::derive(world.options.seed, &[0x9a06]).chance(3, 4);
         Self { watchers, last_stream: 0, asks_for_progress, events: 0 }
+    }
+
+    /// Adds watchers that resume in the same instant, from all over the history.
+    pub(crate) fn add_crowd(
+        &mut self,
+        world: &mut World,
+        cluster: &mut Cluster,
+        requests: &Requests,
+        model: &Model,
+    ) {
+        let oldest = model.compact.max(1);
+        for _ in 0..CROWD * cluster.members.running().len() {
+            let index = self.watchers.len();
+            let mut watcher = Watcher::new(world.seed, index, Identity::Root);
+            watcher.request =
+                watch::create(&mut requests.generator(world, &cluster.members, &mut watcher.rng));
+            watcher.request.start_revision =
+                oldest + watcher.rng.below((model.revision - oldest) as u64 + 1) as i64;
+            watcher.checker = Some(WatchChecker::new(convert::watch_request(&watcher.request)));
+            self.watchers.push(watcher);
+            self.open(world, cluster, requests, model, index);
+        }
     }
 
     /// Replaces the watchers' generators.

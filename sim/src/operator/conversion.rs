@@ -50,6 +50,10 @@ pub(super) fn advance(world: &mut World, cluster: &mut Cluster, requests: &mut R
     if !cluster.is_etcd(id) {
         requests.send_as_operator(world, cluster, id, Request::EnableFeature(Feature::Converted));
     }
+    // During the faults, a cluster is rarely ready to finish. Now the leader knows only Cairn, and a return competes with the request.
+    if !world.faults_enabled && world.options.keeps_way_back() {
+        return_member(world, cluster);
+    }
 }
 
 /// Stops the Cairn members that are due, as long as their own transition lasts.

@@ -12,6 +12,7 @@ mod majorities;
 mod recovery;
 mod report;
 mod retention;
+mod shrinking;
 #[cfg(test)]
 mod tests;
 

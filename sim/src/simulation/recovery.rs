@@ -8,10 +8,13 @@ use cairn_core::api::{AuthRequest, AuthResponse, Request, ResponseBody, V2Reques
 use cairn_core::node::{Role, Status};
 use cairn_core::types::MemberId;
 
-use super::{Simulation, aimed, audits, costs, half_failures, learners, liveness, majorities, retention};
+use super::{
+    Simulation, aimed, audits, costs, half_failures, learners, liveness, majorities, retention, shrinking,
+};
 use crate::checks::convergence;
 use crate::checks::state::all_keys;
 use crate::cluster::{DiskSpeed, Member};
+use crate::coverage::Point;
 use crate::disk::Store;
 use crate::fault::Weights;
 use crate::history::Op;
@@ -33,6 +36,8 @@ const FREE_BYTES_MAX: u64 = 256 << 10;
 const SCENARIO_ONE_IN: u64 = 50;
 /// The scenarios after the convergence cost more than a typical route, so only one route in this many runs them.
 const SCENARIOS_ON_ROUTE_ONE_IN: u64 = 32;
+/// One seed in this many ends with a crowd of watchers.
+const CROWD_ONE_IN: u64 = 7;
 /// The time before the final checks. A route without scenarios waits only as long as it has to.
 const SETTLING_TIME: u64 = 25 * SECOND;
 
@@ -97,6 +102,35 @@ pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
         wait_for_convergence(sim, sim.world.now + CONVERGENCE_TIMEOUT)?;
         check_final_state(sim)?;
     }
+    if sim.world.options.scripted && sim.world.seed.is_multiple_of(CROWD_ONE_IN) {
+        resume_crowd(sim)?;
+    }
+    if shrinking::is_due(sim) {
+        for _ in 0..shrinking::ROUNDS {
+            if !shrinking::remove_voter(sim)? {
+                break;
+            }
+            wait_for_convergence(sim, sim.world.now + CONVERGENCE_TIMEOUT)?;
+        }
+        check_final_state(sim)?;
+    }
+    Ok(())
+}
+
+/// Lets many watchers resume at once, as after a restart of a client. They must catch up without stalling a member.
+fn resume_crowd(sim: &mut Simulation) -> Result<(), Violation> {
+    let Simulation { world, cluster, requests, checks, watchers, .. } = sim;
+    watchers.add_crowd(world, cluster, requests, &checks.model);
+    let deadline = sim.world.now + CONVERGENCE_TIMEOUT;
+    loop {
+        sim.run_for(SECOND)?;
+        match sim.watchers.check_caught_up(&sim.world, &sim.checks.model) {
+            Ok(()) => break,
+            Err(violation) if sim.world.now >= deadline => return Err(violation),
+            Err(_) => {}
+        }
+    }
+    sim.world.coverage.hit(Point::CrowdCaughtUp);
     Ok(())
 }
 

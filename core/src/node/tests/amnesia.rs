@@ -228,3 +228,29 @@ fn a_host_of_another_history_does_not_cut_off_the_member_whose_id_it_has() {
         cluster.run(Duration::from_secs(2));
     }
 }
+
+/// An older release has applied the first cluster version without naming the history. A founder that applies this entry
+/// after the upgrade derives a name from it, so the leader must not have chosen another name.
+#[test]
+fn a_founder_that_first_runs_after_an_upgrade_joins_the_same_history() {
+    let mut cluster = TestCluster::stopped(3, |config| config.flush_entries_max = 1);
+    let ids = Vec::from_iter(cluster.membership.members().map(|member| member.id));
+    let start = |cluster: &mut TestCluster, id, has_identities| {
+        let backend = Arc::new(MemBackend::new());
+        let recovered = bootstrap(&cluster.membership, &*backend);
+        let adjust = |config: &mut Config| config.has_identities = has_identities;
+        cluster.try_start_with(id, recovered.clone(), recovered.into(), backend, adjust).unwrap();
+    };
+    let names = |cluster: &mut TestCluster| {
+        cluster.introduce();
+        cluster.run(Duration::from_secs(6));
+        Vec::from_iter(cluster.members.values().map(|member| member.node.replica.state.lineage().history()))
+    };
+    ids[1..].iter().for_each(|id| start(&mut cluster, *id, false));
+    cluster.run(Duration::from_secs(20));
+    ids[1..].iter().for_each(|id| cluster.restart(*id));
+    assert_eq!(names(&mut cluster), [None, None]);
+    start(&mut cluster, ids[0], true);
+    let names = names(&mut cluster);
+    assert!(names[0].is_some() && names == [names[0]; 3], "{names:?}");
+}

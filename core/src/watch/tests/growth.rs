@@ -49,3 +49,34 @@ fn a_resumed_watcher_pays_for_its_own_events() {
         );
     }
 }
+
+#[test]
+fn a_slice_does_not_grow_with_the_number_of_resumed_watchers() {
+    let mut store = Store::open(Arc::new(MemBackend::new())).unwrap();
+    for number in (0..16).cycle().take(64) {
+        let put = PutRequest {
+            key: format!("k{number}").into(),
+            value: vec![b'v'; 60_000].into(),
+            ..PutRequest::default()
+        };
+        store.put(&put, &|_| true).unwrap();
+    }
+    let view = store.view();
+    let [few, many] = [4, 16].map(|watchers| {
+        let mut hub = WatchHub::new(WatchOptions::default(), 1);
+        for stream in 0..watchers {
+            hub.open(stream);
+            hub.create(
+                stream,
+                &WatchCreateRequest { prev_kv: true, ..from(&format!("k{stream}"), 2) },
+                Time(0),
+                &view,
+            )
+            .unwrap();
+        }
+        let before = work::done();
+        hub.work(Time(0), &view).unwrap();
+        work::done() - before
+    });
+    assert!(many <= 2 * few, "{few} units of work with four watchers, and {many} with sixteen");
+}

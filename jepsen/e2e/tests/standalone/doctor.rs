@@ -27,6 +27,8 @@ fn a_frozen_endpoint_hides_nothing_and_a_starting_member_answers_at_its_metrics_
     await_first(&all, "", &[]);
 
     cluster.terminate_all().unwrap();
+    let error = try_ctl(&all, "get key --dial-timeout=1s --command-timeout=1s").unwrap_err();
+    assert!(error.contains("run `cairnctl doctor`"), "{error}");
     assert_eq!(await_first(&all, "", &["endpoint_down"])["severity"], "critical");
     let metrics = loopback_url(free_port());
     cluster.members[0].spawn_with(&[&format!("--listen-metrics-urls={metrics}")]).unwrap();

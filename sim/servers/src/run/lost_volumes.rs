@@ -1,24 +1,31 @@
-//! Leaves the operator with members that lack acknowledged writes. Each tool must then fail, or report the loss.
+//! Leaves the operator with members that lack acknowledged writes. Each read and each tool must then fail, or report the loss.
 //!
 //! Each of these accidents needs several steps in the right order, which random events almost never take.
 
 use std::rc::Rc;
 
+use cairn_core::api::{RangeRequest, Request};
 use cairn_machine::world::sleep;
 use cairn_sim::fault::Fault;
 use cairn_sim::judge::{Effect, HOSTS};
+use futures::future::join_all;
 
 use super::Run;
-use crate::plan::Release;
+use crate::plan::{Release, Setting};
 
 impl Run {
-    /// Takes a snapshot at a sick member, and then loses one volume or a quorum of them.
+    /// Uses the data of a sick member, and then loses the founder's volume, another one or a quorum of them.
     pub(super) async fn tempt_with_old_data(self: &Rc<Self>) {
         if self.plan.origin != Release::Current {
             return;
         }
         if let Some(voters) = self.shuffled_voters().await {
-            self.save_at_sick_member(&voters).await;
+            self.use_sick_member(&voters).await;
+        }
+        if self.plan.has(Setting::Grown)
+            && let Some(voters) = self.shuffled_voters().await
+        {
+            self.wipe_founder(&voters).await;
         }
         if let Some(voters) = self.shuffled_voters().await {
             match self.dice.one_in(2) {
@@ -39,10 +46,10 @@ impl Run {
         (voters.len() >= 3).then_some(voters)
     }
 
-    /// Writes through a member with a sick disk, which may then lose its peers.
-    async fn save_at_sick_member(&self, voters: &[usize]) {
+    /// Writes through a member with a sick disk, which may then lose its peers. Then reads there, and saves a snapshot.
+    async fn use_sick_member(&self, voters: &[usize]) {
         let (sick, peers, election) = (voters[0], &voters[1..], self.plan.election_timeout);
-        self.journal.note(format_args!("a snapshot at the sick member m{sick}"));
+        self.journal.note(format_args!("reads and a snapshot at the sick member m{sick}"));
         if self.dice.one_in(2) {
             self.fill_disk(sick)
         } else {
@@ -51,7 +58,8 @@ impl Run {
         self.apply_faults();
         self.flood(peers[0], 2).await;
         sleep(3 * election).await;
-        self.write_some(sick).await;
+        let started_at = self.host(sick).started_at;
+        let shown = self.write_some(sick).await;
         match self.dice.below(3) {
             0 => {}
             1 => self.hold_down(peers),
@@ -62,7 +70,32 @@ impl Run {
             }
         }
         sleep(self.dice.below(4 * election)).await;
+        let oldest = self.read_without_quorum(sick).await;
+        if self.host(sick).started_at == started_at
+            && let (Some(oldest), Some(shown)) = (oldest, shown)
+            && oldest < shown
+        {
+            self.journal.fail("own data", format_args!("m{sick} shows revision {oldest} after {shown}"));
+        }
         let _ = self.save_snapshot(sick).await;
+    }
+
+    /// Sends reads of keys and leases that a healthy member answers alone. Returns the lowest revision in the responses.
+    async fn read_without_quorum(&self, host: usize) -> Option<i64> {
+        let range = RangeRequest { key: "none".into(), serializable: true, ..RangeRequest::default() };
+        let reads = [Request::Range(range), Request::LeaseLeases];
+        let responses = join_all(reads.map(|read| self.ask(host, read))).await;
+        responses.into_iter().flatten().map(|response| response.header.revision).min()
+    }
+
+    /// Wipes the member whose flags still describe a cluster of one. The next audit demands that it gives way to its peers.
+    async fn wipe_founder(self: &Rc<Self>, voters: &[usize]) {
+        let is_founder = |host: &&usize| self.host(**host).founders.is_some();
+        if let Some(founder) = voters.iter().find(is_founder) {
+            self.inject(Fault::Wipe, *founder);
+            sleep(6 * self.plan.election_timeout).await;
+            self.audit().await;
+        }
     }
 
     /// Heals a member onto a new volume, and gives `recover` its old volume beside members that have missed later writes.
@@ -101,10 +134,12 @@ impl Run {
         self.apply_faults();
     }
 
-    /// The first attempts may meet an election.
-    async fn write_some(&self, host: usize) {
+    /// Returns the last acknowledged revision. The first attempts may meet an election.
+    async fn write_some(&self, host: usize) -> Option<i64> {
+        let mut revision = None;
         for _ in 0..4 {
-            let _ = self.extend_ledger(host, 1 + self.dice.below(8)).await;
+            revision = self.extend_ledger(host, 1 + self.dice.below(8)).await.ok().or(revision);
         }
+        revision
     }
 }

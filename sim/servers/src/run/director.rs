@@ -86,6 +86,7 @@ impl Run {
         }
         self.await_operator(&mut operator).await;
         self.audit().await;
+        self.wipe_founder().await;
         self.finish().await;
     }
 

@@ -14,7 +14,7 @@ use super::Run;
 use crate::plan::{Release, Setting};
 
 impl Run {
-    /// Uses the data of a sick member, and then loses the founder's volume, another one or a quorum of them.
+    /// Uses the data of a sick member, and then loses one volume or a quorum of them.
     pub(super) async fn tempt_with_old_data(self: &Rc<Self>) {
         if self.plan.origin != Release::Current {
             return;
@@ -22,16 +22,25 @@ impl Run {
         if let Some(voters) = self.shuffled_voters().await {
             self.use_sick_member(&voters).await;
         }
-        if self.plan.has(Setting::Grown)
-            && let Some(voters) = self.shuffled_voters().await
-        {
-            self.wipe_founder(&voters).await;
-        }
         if let Some(voters) = self.shuffled_voters().await {
             match self.dice.one_in(2) {
                 true => self.recover_with_retired_volume(&voters).await,
                 false => self.wipe_quorum(&voters).await,
             }
+        }
+    }
+
+    /// Wipes the founder of a grown cluster, whose flags still describe a cluster of one. It must give way to its peers.
+    pub(super) async fn wipe_founder(self: &Rc<Self>) {
+        if self.plan.origin != Release::Current || !self.plan.has(Setting::Grown) {
+            return;
+        }
+        let is_founder =
+            |host: &usize| self.host(*host).founders.as_ref().is_some_and(|(hosts, _)| hosts.len() == 1);
+        if let Some(founder) = self.shuffled_voters().await.into_iter().flatten().find(is_founder) {
+            self.inject(Fault::Wipe, founder);
+            sleep(6 * self.plan.election_timeout).await;
+            self.audit().await;
         }
     }
 
@@ -86,16 +95,6 @@ impl Run {
         let reads = [Request::Range(range), Request::LeaseLeases];
         let responses = join_all(reads.map(|read| self.ask(host, read))).await;
         responses.into_iter().flatten().map(|response| response.header.revision).min()
-    }
-
-    /// Wipes the member whose flags still describe a cluster of one. The next audit demands that it gives way to its peers.
-    async fn wipe_founder(self: &Rc<Self>, voters: &[usize]) {
-        let is_founder = |host: &&usize| self.host(**host).founders.is_some();
-        if let Some(founder) = voters.iter().find(is_founder) {
-            self.inject(Fault::Wipe, *founder);
-            sleep(6 * self.plan.election_timeout).await;
-            self.audit().await;
-        }
     }
 
     /// Heals a member onto a new volume, and gives `recover` its old volume beside members that have missed later writes.

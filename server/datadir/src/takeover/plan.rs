@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use cairn_core::api::AlarmMember;
+use cairn_core::api::{AlarmAction, AlarmMember};
 use cairn_core::bolt::rows;
 use cairn_core::cluster::Cluster;
 use cairn_core::command::{ClusterChange, Command, MemberChange, Op};
@@ -103,7 +103,7 @@ impl Plan {
                 cluster_version.clone_from(&latest_version);
             } else {
                 has_v2_writes |= matches!(op, Some(Op::V2(_)));
-                changes_alarms |= matches!(op, Some(Op::Alarm { .. }));
+                changes_alarms |= matches!(op, Some(Op::Alarm { action, .. }) if action != AlarmAction::Get);
             }
         }
         let own = commands.log.metadata.member_id;

@@ -166,6 +166,26 @@ fn members_that_never_meet_etcd_keep_the_way_back() {
     assert_agreement(&cluster);
 }
 
+/// The roll call of a finish consists of entries that read an alarm, for which etcd 3.4 stores no index.
+#[test]
+fn a_member_that_has_gone_back_after_a_failed_finish_is_swapped_again() {
+    let mut cluster = start(&Release::installed());
+    cluster.kill_all();
+    start_as(&mut cluster, Side::Cairn);
+    assert_agreement(&cluster);
+    cluster.members[2].terminate().unwrap();
+    wait_until("the finish fails for the stopped member", || {
+        try_ctl(&cluster.client_url(0), "convert finish").unwrap_err().contains("no confirmation has come")
+    });
+    let member = &mut cluster.members[2];
+    revert(&member.data_dir, &[]).unwrap();
+    spawn_as(member, &Side::Etcd.binary());
+    member.wait_healthy().unwrap();
+    member.terminate().unwrap();
+    spawn_as(member, &Side::Cairn.binary()).wait_for_log(SWAPPED).unwrap();
+    assert_agreement(&cluster);
+}
+
 #[test]
 fn the_takeover_of_a_whole_cluster_needs_no_finish_and_can_be_undone() {
     let mut cluster = start(&Release::installed());

@@ -4,7 +4,8 @@
 //! local state doubtful, until a quorum has confirmed that the member has caught up. The state of a member that began empty
 //! is doubtful too. [`is_exempt`] lists the requests that need no check.
 //!
-//! The leader's answer about a lease cannot wait for that check. It shows no state but the revision, which is raised instead.
+//! The answers about a lease or an alarm cannot wait for that check, so their revision is raised instead. The leader's
+//! answer about a lease's time to live shows its keys and its end, so it counts like a peer's answer.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,6 +16,7 @@ use cairn_core::node::condition::Need;
 
 use super::Dispatcher;
 use crate::dispatch::handle::{MemberStatus, Start};
+use crate::respond::reply::Reply;
 
 /// The number of peers' answers that clients have got, and how many of them the local state is known to include.
 #[derive(Debug, Default)]
@@ -36,9 +38,9 @@ impl Freshness {
         self.revision.fetch_max(revision, Ordering::SeqCst);
     }
 
-    /// Gives the response about a lease the highest revision that a peer has shown, unless it has a higher one.
+    /// Gives the response about a lease or an alarm the highest revision that a peer has shown, unless it has a higher one.
     pub(super) fn raise_revision(&self, request: &Request, response: &mut Response) {
-        if Need::of(request) == Some(Need::Renewal) {
+        if matches!(request, Request::Alarm(_)) || Need::of(request) == Some(Need::Renewal) {
             response.header.revision = response.header.revision.max(self.revision.load(Ordering::SeqCst));
         }
     }
@@ -70,6 +72,24 @@ impl Dispatcher {
     /// Like [`Self::confirm`], but does nothing if the local state is current.
     pub(crate) async fn await_current(&self, timeout: Option<Duration>) -> Result<(), Error> {
         if self.is_current() { Ok(()) } else { self.confirm(timeout).await }
+    }
+
+    /// Awaits the node's reply about a lease's time to live, which a follower gets from the leader. The follower then has
+    /// one pause to catch up, so that only the state of a lagging member becomes doubtful.
+    pub(super) async fn await_time_to_live(
+        &self,
+        reply: impl Future<Output = Result<Reply, Error>>,
+    ) -> Result<Reply, Error> {
+        let leads = || self.local().with_status(|status| status.leader == status.member_id);
+        let has_led = leads();
+        let reply = reply.await?;
+        if !(has_led && leads()) && self.local().barrier(Some(self.pause())).await.is_err() {
+            self.0.freshness.record_answer();
+            let dispatcher = self.clone();
+            // The doubt must end while a quorum is still there to ask. After a failure, the next local answer asks again.
+            tokio::spawn(async move { dispatcher.await_current(None).await });
+        }
+        Ok(reply)
     }
 
     /// Confirms the state of a recovered member after a late answer of a peer, while a quorum is still there to ask.

@@ -183,7 +183,8 @@ impl Dispatcher {
             (status.passes_on() || !self.0.freshness.is_current(status), status.members.len() == 1)
         });
         let is_movable = Need::of(&request).is_some_and(|need| need != Need::Status);
-        if request == Request::Snapshot || is_movable && may_be_outdated {
+        let may_show_newer_state = matches!(request, Request::LeaseTimeToLive { .. }) && !is_alone;
+        if request == Request::Snapshot || may_show_newer_state || is_movable && may_be_outdated {
             let passed = PassedRequest::new(caller, request, &submission);
             return Either::Right(unless_referred(referable, self.pass_on(passed, submission.audit)));
         }

@@ -142,7 +142,11 @@ impl Dispatcher {
         } else if !is_exempt(&passed.request) {
             self.await_current(submission.timeout).await?;
         }
-        self.local().request_as(passed.caller.clone(), passed.request.clone(), submission).await
+        let reply = self.local().request_as(passed.caller.clone(), passed.request.clone(), submission);
+        match passed.request {
+            Request::LeaseTimeToLive { .. } => self.await_time_to_live(reply).await,
+            _ => reply.await,
+        }
     }
 
     async fn exchange(&self, peer: MemberId, passed: &PassedRequest) -> Result<Outcome, Failure> {

@@ -4,8 +4,8 @@ use std::io::Read as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use cairn_core::api::{
-    AuthRequest, Header, RangeRequest, RangeResponse, Response, ResponseBody, V2Request, WatchBatch,
-    WatchResponse,
+    AlarmAction, AlarmRequest, AuthRequest, Header, RangeRequest, RangeResponse, Response, ResponseBody,
+    V2Request, WatchBatch, WatchResponse,
 };
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::mvcc::{Store, StoreView};
@@ -32,6 +32,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// With a paused clock, this time passes only when no task can proceed.
 const QUIET: Duration = Duration::from_secs(60);
 const HEADER: Header = Header { cluster_id: 1, member_id: PEER, revision: 3, raft_term: Term::ZERO };
+const TIME_TO_LIVE: Request = Request::LeaseTimeToLive { id: 1, keys: true };
 
 struct Link {
     peer: Arc<PassedCalls>,
@@ -282,9 +283,10 @@ async fn a_report_describes_the_member_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_about_a_lease_needs_no_current_state_and_shows_no_old_revision() {
+async fn an_answer_about_a_lease_or_an_alarm_needs_no_current_state_and_shows_no_old_revision() {
     let (dispatcher, mut sick) = cut_off_behind_its_clients().await;
-    for request in [Request::LeaseKeepAlive { id: 1 }, Request::LeaseTimeToLive { id: 1, keys: false }] {
+    let disarm = AlarmRequest { action: AlarmAction::Deactivate, member_id: MemberId::NONE, alarm: None };
+    for request in [Request::LeaseKeepAlive { id: 1 }, TIME_TO_LIVE, Request::Alarm(disarm)] {
         for own in [HEADER.revision - 1, HEADER.revision + 1] {
             let response = dispatcher.request(request.clone(), None);
             let mut reply = empty_reply();
@@ -292,6 +294,22 @@ async fn an_answer_about_a_lease_needs_no_current_state_and_shows_no_old_revisio
             sick.next_request().await.1.send(Ok(reply).into());
             assert_eq!(response.await.unwrap().response.header.revision, own.max(HEADER.revision));
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leaders_time_to_live_makes_only_the_state_of_a_lagging_follower_doubtful() {
+    for (leader, contact, is_current) in
+        [(PEER, Contact::InStep, true), (PEER, Contact::CutOff, false), (SICK, Contact::CutOff, true)]
+    {
+        let (dispatcher, mut node) = cut_off_behind_its_clients().await;
+        node.status.send_modify(|status| status.condition = Default::default());
+        dispatcher.confirm(None).await.unwrap();
+        node.status.send_modify(|status| (status.leader, status.condition.contact) = (leader, contact));
+        let response = dispatcher.request(TIME_TO_LIVE, None);
+        node.next_request().await.1.send(Ok(empty_reply()).into());
+        response.await.unwrap();
+        assert_eq!(dispatcher.is_current(), is_current, "{leader:?} {contact:?}");
     }
 }
 

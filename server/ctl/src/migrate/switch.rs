@@ -35,7 +35,6 @@ pub(super) struct Driver<'a> {
     changes: Option<Changes>,
     member_urls: Vec<String>,
     ttls: BTreeMap<i64, i64>,
-    target_serves_v2: bool,
     /// Whether the source's users may have replaced the target's since the login.
     sent_users: bool,
 }
@@ -52,7 +51,7 @@ pub(super) async fn abort(migration: &Migration, target: Target, signals: &mut S
 impl<'a> Driver<'a> {
     fn new(migration: &'a Migration, target: Target) -> Self {
         let (changes, member_urls, ttls) = Default::default();
-        Self { migration, target, changes, member_urls, ttls, target_serves_v2: false, sent_users: false }
+        Self { migration, target, changes, member_urls, ttls, sent_users: false }
     }
 
     /// Reads as much as possible while the source still accepts writes.
@@ -60,7 +59,6 @@ impl<'a> Driver<'a> {
         let mut driver = Self { changes: Some(changes), ..Self::new(migration, target) };
         retry(async || migration.source.leases(&mut driver.ttls).await).await?;
         driver.member_urls = retry(async || driver.target.member_urls().await).await?;
-        driver.target_serves_v2 = v2::copy::is_served(&driver.target.global).await;
         if v2::copy::has_users(migration.source.global()).await {
             eprintln!(
                 "Warning: users and roles of the v2 API are not copied. The target serves v2 keys without authentication \
@@ -193,9 +191,11 @@ impl<'a> Driver<'a> {
     }
 
     async fn read_v2(&self) -> AttemptResult<Option<(u64, Vec<CopiedNode>)>> {
+        // A member without the v2 API reports this request to `doctor`, so it is sent only if its result matters.
+        let target_serves_v2 = async || v2::copy::is_served(&self.target.global).await;
         let v2 = match v2::copy::keys(self.migration.source.global()).await {
             // The source's endpoints may serve only gRPC, and the target does not use the v2 API.
-            Err(Failure::Transient(why) | Failure::Permanent(why)) if !self.target_serves_v2 => {
+            Err(Failure::Transient(why) | Failure::Permanent(why)) if !target_serves_v2().await => {
                 eprintln!(
                     "Warning: no v2 keys are copied to the target, which runs without --enable-v2: {why}"
                 );
@@ -208,7 +208,7 @@ impl<'a> Driver<'a> {
                 "Warning: hidden v2 keys (names that begin with _) are not copied, nor are v2 writes from here on, which \
                  etcd accepts despite the alarm"
             );
-            if !nodes.is_empty() && !self.target_serves_v2 {
+            if !nodes.is_empty() && !target_serves_v2().await {
                 eprintln!(
                     "Warning: the target stores the v2 keys, but serves them only after a restart with --enable-v2"
                 );

@@ -243,7 +243,7 @@ impl Client {
     /// certificate, and the reasons for referrals.
     fn timed_out(&self) -> CtlError {
         if let Some(message) = &*self.dial_error.lock().unwrap_or_else(PoisonError::into_inner) {
-            eprintln!("{message}; for advice, run `cairnctl doctor` with the same endpoints and TLS flags");
+            eprintln!("{message}");
         }
         for (url, mode) in &*self.referrals.borrow() {
             eprintln!("{url}: {}", referral::describe(mode));

@@ -101,11 +101,20 @@ impl CtlError {
 
 /// Returns a hint for an error message.
 fn advice(text: &str) -> Option<&'static str> {
-    const ADVICE: [(&str, &str); 17] = [
+    const ADVICE: [(&str, &str); 19] = [
         (
             "context deadline exceeded",
-            "No endpoint responded in time. Check --endpoints (or ETCDCTL_ENDPOINTS), and test each member with \
-             `endpoint health --cluster`; raise --command-timeout to wait longer.",
+            "No endpoint responded in time. `doctor` with the same --endpoints and TLS flags looks for the cause; \
+             raise --command-timeout to wait longer.",
+        ),
+        (
+            "desc = transport error",
+            "Check the endpoint's scheme (http or https) and its port, usually 2379. `doctor` with the same --endpoints \
+             and TLS flags looks for the cause.",
+        ),
+        (
+            "code = Unimplemented",
+            "The endpoint lacks this call: it may be a metrics port, a proxy or another program.",
         ),
         (
             "no leader",
@@ -225,6 +234,9 @@ mod tests {
         let error = CtlError::from(Status::resource_exhausted("etcdserver: mvcc: database space exceeded"));
         assert!(advice(&error.text).is_some_and(|advice| advice.contains("alarm disarm")), "{error}");
         assert_eq!(advice("exit status 3"), None);
+        for error in [CtlError::deadline(), Status::unknown("transport error").into()] {
+            assert!(advice(&error.text).is_some_and(|advice| advice.contains("`doctor`")), "{error}");
+        }
     }
 
     #[test]

@@ -64,8 +64,8 @@ pub(crate) const OF_CONNECTIONS: &[Cause] = &[
     cause(
         &["unknown authority", "unknown certificate authority"],
         "a certificate is from a CA that the other side does not trust",
-        "Issue the certificate from the trusted CA, or add its CA to the other side's file: --peer-trusted-ca-file, \
-         --trusted-ca-file or a client's --cacert.",
+        "Give the other side that CA, in a client's --cacert, in --trusted-ca-file or in --peer-trusted-ca-file. Or issue \
+         the certificate from the trusted CA.",
     ),
     cause(&["revoked"], "a certificate is revoked", "Issue a new certificate, or stop its holder."),
     cause(
@@ -80,7 +80,11 @@ pub(crate) const OF_CONNECTIONS: &[Cause] = &[
          --client-cert-allowed-hostname.",
     ),
     cause(
-        &["does not look like a TLS handshake", "TLS handshake on a port without TLS"],
+        &[
+            "does not look like a TLS handshake",
+            "TLS handshake on a port without TLS",
+            "the port expects TLS",
+        ],
         "one side uses TLS and the other does not",
         "Use the same scheme, http or https, in the caller's URL and in the member's listen URL.",
     ),
@@ -97,7 +101,8 @@ pub(crate) const OF_CONNECTIONS: &[Cause] = &[
     cause(
         &["x509: ", "tls: bad certificate", "tls: unknown certificate"],
         "one side rejects the other's certificate",
-        "Check the certificate's names, dates and CA. The log of the rejecting side has the details.",
+        "Check the certificate's names, dates and CA, and that no client uses the peer port, usually 2380. The log of the \
+         rejecting side has the details.",
     ),
     cause(
         &["failed to lookup address", "the look-up of"],

@@ -27,8 +27,6 @@ fn a_frozen_endpoint_hides_nothing_and_a_starting_member_answers_at_its_metrics_
     await_first(&all, "", &[]);
 
     cluster.terminate_all().unwrap();
-    let error = try_ctl(&all, "get key --dial-timeout=1s --command-timeout=1s").unwrap_err();
-    assert!(error.contains("run `cairnctl doctor`"), "{error}");
     assert_eq!(await_first(&all, "", &["endpoint_down"])["severity"], "critical");
     let metrics = loopback_url(free_port());
     cluster.members[0].spawn_with(&[&format!("--listen-metrics-urls={metrics}")]).unwrap();
@@ -223,6 +221,10 @@ fn a_peer_from_another_ca_is_named_although_it_never_had_a_quorum() {
     );
     let stranger = format!("--cacert={}", Ca::new("third").write_own(&directory, "third").cert.display());
     assert!(title(await_first(&url, &stranger, &["endpoint_down"])).contains("from a CA"));
+    for flags in ["", &tls] {
+        let plain = await_first(&url.replace("https:", "http:"), flags, &["endpoint_down"]);
+        assert!(title(plain).ends_with("one side uses TLS and the other does not"), "{flags}");
+    }
 }
 
 #[test]

@@ -30,6 +30,18 @@ impl Access<'_> {
         Scrape::parse(&String::from_utf8_lossy(&page)).ok_or(Failure::Unsupported)
     }
 
+    /// Returns whether the port of an `http` URL completes or refuses a TLS handshake.
+    async fn speaks_tls(self, url: &str) -> bool {
+        let Some(address) = url.strip_prefix("http://") else { return false };
+        match self.scrape(&format!("https://{address}")).await {
+            Ok(_) | Err(Failure::Unsupported | Failure::Refused(_)) => true,
+            Err(Failure::Transport(why)) => {
+                is_of_tls(&why) && !why.contains("does not look like a TLS handshake")
+            }
+            Err(Failure::Timeout) => false,
+        }
+    }
+
     async fn description(self, url: &str) -> Result<Cluster, Failure> {
         let body: Value =
             serde_json::from_slice(&self.get(url, cairn_diagnosis::PATH).await?).unwrap_or_default();
@@ -58,6 +70,13 @@ impl Visit {
         visit.failure = asked.unwrap_or(Err(alert.unwrap_or(Failure::Timeout))).err();
         if let Ok(scrape) = scrape {
             visit.add_scrape(scrape);
+        }
+        // A port with TLS closes a connection without it, and gives no reason.
+        if let Some(Failure::Transport(why)) = &mut visit.failure
+            && !why.starts_with("dial tcp")
+            && access.speaks_tls(url).await
+        {
+            *why = "the port expects TLS".to_owned();
         }
         visit
     }
@@ -118,7 +137,7 @@ impl Visit {
         let described = access.description(&self.url).await;
         // A starting member lets the gRPC call wait, and that timeout must not hide a refused handshake.
         if let Err(Failure::Transport(why)) = &described
-            && ["tls: ", "x509: "].iter().any(|prefix| why.contains(prefix))
+            && is_of_tls(why)
         {
             self.failure = Some(Failure::Transport(why.clone()));
         }
@@ -204,6 +223,10 @@ impl Visit {
             ..Cluster::default()
         }
     }
+}
+
+fn is_of_tls(why: &str) -> bool {
+    ["tls: ", "x509: "].iter().any(|prefix| why.contains(prefix))
 }
 
 /// Adds the details that the member shows only to `root`. Other users keep the description as it is.

@@ -106,7 +106,8 @@ fn explain(failures: &[(&str, Failure)]) -> CtlError {
     let reason = |(url, failure): &(&str, Failure)| {
         let text = match failure {
             Failure::Unsupported => format!(
-                "{url} does not count requests: it is etcd or a gRPC proxy; top needs a member that runs Cairn"
+                "{url} does not count requests: it is etcd, a gRPC proxy or a metrics port; top needs a member that runs Cairn, \
+                 at its client URL"
             ),
             Failure::Refused(Error::UserEmpty | Error::UserNotFound | Error::PermissionDenied) => {
                 format!("{url}: {failure}; top needs a user with the role root, such as --user root")

@@ -295,15 +295,19 @@ fn links(cluster: &Cluster) -> Vec<Finding> {
         for (peer, evidence) in relayed.chain(broken) {
             let Some(peer) = cluster.find(peer).filter(|peer| peer.up) else { continue };
             let title = format!("The link between {} is down", list([member.label(), peer.label()]));
-            let severity =
-                if [member, peer].into_iter().any(peers::has_just_started) { Notice } else { Warning };
+            let (severity, advice) = match [member, peer].into_iter().any(peers::has_just_started) {
+                true => (Notice, "One of the two has just started, so check again in a few seconds."),
+                false => {
+                    (Warning, "Check the routes, firewalls and peer certificates between the two peer URLs.")
+                }
+            };
             let finding = Finding::new(Kind::LinkDown, severity, &title)
                 .on([member, peer])
                 .evidence(evidence)
                 .evidence(peers::evidence(cluster, |from, to| {
                     [from, to].iter().all(|end| end.id == member.id || end.id == peer.id)
                 }))
-                .advice("Check the routes, firewalls and peer certificates between the two peer URLs.");
+                .advice(advice);
             found.insert(title, finding.command(MEMBER_LIST));
         }
     }

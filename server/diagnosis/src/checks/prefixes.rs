@@ -28,7 +28,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
             )));
     }
     if !full.is_empty() {
-        let finding = Finding::new(Kind::PrefixFull, Warning, "A prefix has used most of its limit")
+        let finding = Finding::new(Kind::PrefixFull, Warning, "A prefix is near or at its limit")
             .evidence(describe(&full, describe_use))
             .advice(
                 "Its puts fail with \"database space exceeded\" when they no longer fit. Delete keys, compact the history, or \

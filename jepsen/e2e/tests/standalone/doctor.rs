@@ -190,6 +190,12 @@ fn health_checks_of_a_tls_port_are_kept_apart_from_refused_certificates() {
     let is_check: Vec<bool> =
         refusals.map(|it| it["evidence"].to_string().contains("health check")).collect();
     assert_eq!(is_check, [false, true, true], "{diagnosis:#}");
+
+    for flags in ["", &cacert, &tls] {
+        let plain = await_first(&url.replace("https:", "http:"), flags, &["endpoint_down"]);
+        let title = plain["findings"][0]["title"].as_str().unwrap();
+        assert!(title.ends_with("one side uses TLS and the other does not"), "{flags}: {title}");
+    }
 }
 
 #[test]
@@ -221,10 +227,6 @@ fn a_peer_from_another_ca_is_named_although_it_never_had_a_quorum() {
     );
     let stranger = format!("--cacert={}", Ca::new("third").write_own(&directory, "third").cert.display());
     assert!(title(await_first(&url, &stranger, &["endpoint_down"])).contains("from a CA"));
-    for flags in ["", &tls] {
-        let plain = await_first(&url.replace("https:", "http:"), flags, &["endpoint_down"]);
-        assert!(title(plain).ends_with("one side uses TLS and the other does not"), "{flags}");
-    }
 }
 
 #[test]

@@ -43,6 +43,10 @@ impl Run {
             return;
         }
         self.bootstrap().await;
+        // A recovery or a replacement would soon leave the cluster without its founder.
+        if self.plan.origin == Release::Current && self.plan.has(Setting::Grown) && self.dice.one_in(2) {
+            self.wipe_founder().await;
+        }
         if self.plan.has(Setting::Restored) {
             self.recover(Recovery::Restore).await;
         }
@@ -86,7 +90,6 @@ impl Run {
         }
         self.await_operator(&mut operator).await;
         self.audit().await;
-        self.wipe_founder().await;
         self.finish().await;
     }
 

@@ -5,13 +5,14 @@
 use std::rc::Rc;
 
 use cairn_core::api::{RangeRequest, Request};
+use cairn_machine::FileOperation;
 use cairn_machine::world::sleep;
 use cairn_sim::fault::Fault;
 use cairn_sim::judge::{Effect, HOSTS};
 use futures::future::join_all;
 
 use super::Run;
-use crate::plan::{Release, Setting};
+use crate::plan::Release;
 
 impl Run {
     /// Uses the data of a sick member, and then loses one volume or a quorum of them.
@@ -20,7 +21,10 @@ impl Run {
             return;
         }
         if let Some(voters) = self.shuffled_voters().await {
-            self.use_sick_member(&voters).await;
+            self.read_at_stranded_member(&voters).await;
+        }
+        if let Some(voters) = self.shuffled_voters().await {
+            self.save_at_sick_member(&voters).await;
         }
         if let Some(voters) = self.shuffled_voters().await {
             match self.dice.one_in(2) {
@@ -32,15 +36,10 @@ impl Run {
 
     /// Wipes the founder of a grown cluster, whose flags still describe a cluster of one. It must give way to its peers.
     pub(super) async fn wipe_founder(self: &Rc<Self>) {
-        if self.plan.origin != Release::Current || !self.plan.has(Setting::Grown) {
-            return;
-        }
-        let is_founder =
-            |host: &usize| self.host(*host).founders.as_ref().is_some_and(|(hosts, _)| hosts.len() == 1);
-        if let Some(founder) = self.shuffled_voters().await.into_iter().flatten().find(is_founder) {
-            self.inject(Fault::Wipe, founder);
+        if self.situation().voters().len() >= 3 && self.inject(Fault::Wipe, 0) {
             sleep(6 * self.plan.election_timeout).await;
             self.audit().await;
+            self.make_whole().await;
         }
     }
 
@@ -55,46 +54,56 @@ impl Run {
         (voters.len() >= 3).then_some(voters)
     }
 
-    /// Writes through a member with a sick disk, which may then lose its peers. Then reads there, and saves a snapshot.
-    async fn use_sick_member(&self, voters: &[usize]) {
-        let (sick, peers, election) = (voters[0], &voters[1..], self.plan.election_timeout);
-        self.journal.note(format_args!("reads and a snapshot at the sick member m{sick}"));
+    /// Writes through a member whose log hangs, and takes its peers away. Its own data must then answer no read.
+    async fn read_at_stranded_member(&self, voters: &[usize]) {
+        let (sick, peers) = (voters[0], &voters[1..]);
+        self.journal.note(format_args!("reads at the stranded member m{sick}"));
+        self.machines[sick].conditions(|conditions| conditions.hanging.extend(FileOperation::SYNCS));
+        self.faults.add(sick, Effect::StuckDisk, u64::MAX);
+        let Some(shown) = self.write_through(sick, peers).await else { return };
+        self.take_peers_away(sick, peers).await;
+        let range = RangeRequest { key: "none".into(), serializable: true, ..RangeRequest::default() };
+        let reads = [Request::Range(range), Request::LeaseLeases].map(|read| self.ask(sick, read));
+        let revisions = join_all(reads).await.into_iter().flatten().map(|response| response.header.revision);
+        if let Some(oldest) = revisions.min().filter(|oldest| *oldest < shown) {
+            self.journal.fail("own data", format_args!("m{sick} shows revision {oldest} after {shown}"));
+        }
+    }
+
+    /// Writes through a member with a sick disk, which may then lose its peers.
+    async fn save_at_sick_member(&self, voters: &[usize]) {
+        let (sick, peers) = (voters[0], &voters[1..]);
+        self.journal.note(format_args!("a snapshot at the sick member m{sick}"));
         if self.dice.one_in(2) {
             self.fill_disk(sick)
         } else {
             self.hang_disk(sick, u64::MAX)
         }
-        self.apply_faults();
-        self.flood(peers[0], 2).await;
-        sleep(3 * election).await;
-        let started_at = self.host(sick).started_at;
-        let shown = self.write_some(sick).await;
-        match self.dice.below(3) {
-            0 => {}
-            1 => self.hold_down(peers),
-            _ => {
-                self.cut(|from, to| from < HOSTS && to < HOSTS && (from == sick || to == sick), u64::MAX);
-                self.apply_faults();
-                self.write_some(peers[0]).await;
-            }
-        }
-        sleep(self.dice.below(4 * election)).await;
-        let oldest = self.read_without_quorum(sick).await;
-        if self.host(sick).started_at == started_at
-            && let (Some(oldest), Some(shown)) = (oldest, shown)
-            && oldest < shown
-        {
-            self.journal.fail("own data", format_args!("m{sick} shows revision {oldest} after {shown}"));
+        self.write_through(sick, peers).await;
+        if !self.dice.one_in(3) {
+            self.take_peers_away(sick, peers).await;
         }
         let _ = self.save_snapshot(sick).await;
     }
 
-    /// Sends reads of keys and leases that a healthy member answers alone. Returns the lowest revision in the responses.
-    async fn read_without_quorum(&self, host: usize) -> Option<i64> {
-        let range = RangeRequest { key: "none".into(), serializable: true, ..RangeRequest::default() };
-        let reads = [Request::Range(range), Request::LeaseLeases];
-        let responses = join_all(reads.map(|read| self.ask(host, read))).await;
-        responses.into_iter().flatten().map(|response| response.header.revision).min()
+    /// Leaves a sick member behind its peers, and writes at its endpoint. Returns the last acknowledged revision.
+    async fn write_through(&self, sick: usize, peers: &[usize]) -> Option<i64> {
+        self.apply_faults();
+        self.flood(peers[0], 2).await;
+        sleep(3 * self.plan.election_timeout).await;
+        self.write_some(sick).await
+    }
+
+    /// Stops a member's peers, or cuts it off while they go on.
+    async fn take_peers_away(&self, sick: usize, peers: &[usize]) {
+        if self.dice.one_in(2) {
+            self.hold_down(peers);
+        } else {
+            self.cut(|from, to| from < HOSTS && to < HOSTS && (from == sick || to == sick), u64::MAX);
+            self.apply_faults();
+            self.write_some(peers[0]).await;
+        }
+        sleep(self.dice.below(4 * self.plan.election_timeout)).await;
     }
 
     /// Heals a member onto a new volume, and gives `recover` its old volume beside members that have missed later writes.

@@ -129,7 +129,7 @@ impl RollCalls {
         let late = if silent.is_empty() { "some of them".to_owned() } else { silent.join(", ") };
         RollCall::Failed(Error::NotSupported(format!(
             "the conversion is finished only if all members confirm that they run Cairn, and no confirmation has come in \
-             time from {late}: start these members, or remove them, and try again"
+             time from {late}: start, repair or remove these members, and try again"
         )))
     }
 

@@ -43,10 +43,7 @@ impl Run {
             return;
         }
         self.bootstrap().await;
-        // A recovery or a replacement would soon leave the cluster without its founder.
-        if self.plan.origin == Release::Current && self.plan.has(Setting::Grown) && self.dice.one_in(2) {
-            self.wipe_founder().await;
-        }
+        self.open_with_accident().await;
         if self.plan.has(Setting::Restored) {
             self.recover(Recovery::Restore).await;
         }

@@ -12,7 +12,10 @@ use cairn_sim::judge::{Effect, HOSTS};
 use futures::future::join_all;
 
 use super::Run;
-use crate::plan::Release;
+use crate::plan::{Recovery, Release};
+
+/// A member with a full disk has a reserve, and one with a hung log applies some entries ahead.
+const FLOODS_MAX: usize = 3;
 
 impl Run {
     /// Uses the data of a sick member, and then loses one volume or a quorum of them.
@@ -20,26 +23,16 @@ impl Run {
         if self.plan.origin != Release::Current {
             return;
         }
-        if let Some(voters) = self.shuffled_voters().await {
-            self.read_at_stranded_member(&voters).await;
-        }
-        if let Some(voters) = self.shuffled_voters().await {
-            self.save_at_sick_member(&voters).await;
+        for is_stranded in [true, false] {
+            if let Some(voters) = self.shuffled_voters().await {
+                self.use_sick_member(&voters, is_stranded).await;
+            }
         }
         if let Some(voters) = self.shuffled_voters().await {
             match self.dice.one_in(2) {
                 true => self.recover_with_retired_volume(&voters).await,
                 false => self.wipe_quorum(&voters).await,
             }
-        }
-    }
-
-    /// Wipes the founder of a grown cluster, whose flags still describe a cluster of one. It must give way to its peers.
-    pub(super) async fn wipe_founder(self: &Rc<Self>) {
-        if self.situation().voters().len() >= 3 && self.inject(Fault::Wipe, 0) {
-            sleep(6 * self.plan.election_timeout).await;
-            self.audit().await;
-            self.make_whole().await;
         }
     }
 
@@ -54,44 +47,49 @@ impl Run {
         (voters.len() >= 3).then_some(voters)
     }
 
-    /// Writes through a member whose log hangs, and takes its peers away. Its own data must then answer no read.
-    async fn read_at_stranded_member(&self, voters: &[usize]) {
+    /// Writes through a sick member, which may then lose its peers. It must show no older state, also in a snapshot.
+    /// With `is_stranded`, its log hangs, and it certainly loses its peers.
+    async fn use_sick_member(&self, voters: &[usize], is_stranded: bool) {
         let (sick, peers) = (voters[0], &voters[1..]);
-        self.journal.note(format_args!("reads at the stranded member m{sick}"));
-        self.machines[sick].conditions(|conditions| conditions.hanging.extend(FileOperation::SYNCS));
-        self.faults.add(sick, Effect::StuckDisk, u64::MAX);
-        let Some(shown) = self.write_through(sick, peers).await else { return };
-        self.take_peers_away(sick, peers).await;
+        self.journal.note(format_args!("reads and a snapshot at the sick member m{sick}"));
+        if is_stranded {
+            self.machines[sick].conditions(|conditions| conditions.hanging.extend(FileOperation::SYNCS));
+            self.faults.add(sick, Effect::StuckDisk, u64::MAX);
+        } else if self.dice.one_in(2) {
+            self.fill_disk(sick);
+        } else {
+            self.hang_disk(sick, u64::MAX);
+        }
+        self.apply_faults();
+        let started_at = self.host(sick).started_at;
+        let shown = self.outrun(sick, peers).await;
+        if is_stranded || !self.dice.one_in(3) {
+            self.take_peers_away(sick, peers).await;
+        }
         let range = RangeRequest { key: "none".into(), serializable: true, ..RangeRequest::default() };
         let reads = [Request::Range(range), Request::LeaseLeases].map(|read| self.ask(sick, read));
         let revisions = join_all(reads).await.into_iter().flatten().map(|response| response.header.revision);
-        if let Some(oldest) = revisions.min().filter(|oldest| *oldest < shown) {
+        if let Some(oldest) = revisions.min().filter(|oldest| *oldest < shown)
+            && self.host(sick).started_at == started_at
+        {
             self.journal.fail("own data", format_args!("m{sick} shows revision {oldest} after {shown}"));
-        }
-    }
-
-    /// Writes through a member with a sick disk, which may then lose its peers.
-    async fn save_at_sick_member(&self, voters: &[usize]) {
-        let (sick, peers) = (voters[0], &voters[1..]);
-        self.journal.note(format_args!("a snapshot at the sick member m{sick}"));
-        if self.dice.one_in(2) {
-            self.fill_disk(sick)
-        } else {
-            self.hang_disk(sick, u64::MAX)
-        }
-        self.write_through(sick, peers).await;
-        if !self.dice.one_in(3) {
-            self.take_peers_away(sick, peers).await;
         }
         let _ = self.save_snapshot(sick).await;
     }
 
-    /// Leaves a sick member behind its peers, and writes at its endpoint. Returns the last acknowledged revision.
-    async fn write_through(&self, sick: usize, peers: &[usize]) -> Option<i64> {
-        self.apply_faults();
-        self.flood(peers[0], 2).await;
-        sleep(3 * self.plan.election_timeout).await;
-        self.write_some(sick).await
+    /// Floods the cluster, and writes at a sick member, until its own state lacks such a write. Returns the last
+    /// acknowledged revision.
+    async fn outrun(&self, sick: usize, peers: &[usize]) -> i64 {
+        let mut shown = 0;
+        for _ in 0..FLOODS_MAX {
+            self.flood(peers[0], 2).await;
+            sleep(3 * self.plan.election_timeout).await;
+            shown = self.write_some(sick).await.unwrap_or(shown);
+            if self.ask(sick, Request::Status).await.is_ok_and(|own| own.header.revision < shown) {
+                break;
+            }
+        }
+        shown
     }
 
     /// Stops a member's peers, or cuts it off while they go on.
@@ -118,11 +116,11 @@ impl Run {
         self.hold_down(laggards);
         self.write_some(healed).await;
         let others = laggards.iter().map(|host| self.remains_of(*host));
-        self.drill_with([retired].into_iter().chain(others).collect()).await;
+        self.drill_with(Recovery::Recover, [retired].into_iter().chain(others).collect()).await;
     }
 
     /// Starts a majority without its volumes while the other members are down. The ledger exposes any answer.
-    async fn wipe_quorum(&self, voters: &[usize]) {
+    pub(super) async fn wipe_quorum(&self, voters: &[usize]) {
         let (wiped, survivors) = voters.split_at(voters.len() / 2 + 1);
         self.journal.note(format_args!("a quorum loses its volumes: {wiped:?}"));
         self.hold_down(survivors);
@@ -143,7 +141,7 @@ impl Run {
     }
 
     /// Returns the last acknowledged revision. The first attempts may meet an election.
-    async fn write_some(&self, host: usize) -> Option<i64> {
+    pub(super) async fn write_some(&self, host: usize) -> Option<i64> {
         let mut revision = None;
         for _ in 0..4 {
             revision = self.extend_ledger(host, 1 + self.dice.below(8)).await.ok().or(revision);

@@ -28,6 +28,7 @@ mod minority;
 mod mistakes;
 mod monitoring;
 mod nemesis;
+mod openings;
 mod operator;
 mod proxies;
 mod recovery;

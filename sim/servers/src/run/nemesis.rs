@@ -107,16 +107,7 @@ impl Run {
             }
             Fault::IsolateLeader => self.cut(|from, to| from == leader || to == leader, until),
             Fault::IsolateOne => self.cut(|from, to| from == host || to == host, until),
-            Fault::HalfOpen if self.dice.one_in(2) => {
-                // Two members of etcd notice that only through TCP's keepalives.
-                let is_etcd = |host| self.host(host).release == Release::Etcd;
-                let is_spared =
-                    |peer| self.journal.excuses(is_etcd(host) && is_etcd(peer), Excuse::EtcdSilentConnection);
-                for peer in (0..OFFICE).filter(|peer| *peer != host && !is_spared(*peer)) {
-                    self.machines[host].silence_connections(&self.machines[peer]);
-                }
-                self.faults.record_silence();
-            }
+            Fault::HalfOpen if self.dice.one_in(2) => self.silence(host),
             Fault::HalfOpen => self.cut(|_, to| to == host, until),
             Fault::NonTransitive => {
                 let other = self.any_member();
@@ -142,6 +133,18 @@ impl Run {
         }
         self.apply_faults();
         true
+    }
+
+    /// Makes a member's open connections drop all packets, without a reset.
+    pub(super) fn silence(&self, host: usize) {
+        // Two members of etcd notice that only through TCP's keepalives.
+        let is_etcd = |host| self.host(host).release == Release::Etcd;
+        let is_spared =
+            |peer| self.journal.excuses(is_etcd(host) && is_etcd(peer), Excuse::EtcdSilentConnection);
+        for peer in (0..OFFICE).filter(|peer| *peer != host && !is_spared(*peer)) {
+            self.machines[host].silence_connections(&self.machines[peer]);
+        }
+        self.faults.record_silence();
     }
 
     fn take_down(&self, host: usize) {

@@ -195,11 +195,10 @@ impl Run {
         Survivors { members, acknowledged, have_every_write: 2 * missing <= voters }
     }
 
-    /// Tries `recover` on volumes that may lack acknowledged writes, and must then say so.
-    pub(super) async fn drill_with(self: &Rc<Self>, members: Vec<Remains>) {
+    /// Tries a tool on volumes that may lack acknowledged writes. The tool must then say so.
+    pub(super) async fn drill_with(self: &Rc<Self>, way: Recovery, members: Vec<Remains>) {
         let acknowledged = self.ledger.borrow().confirmed_before(u64::MAX);
-        self.try_in_lab(Recovery::Recover, &Survivors { members, acknowledged, have_every_write: false })
-            .await;
+        self.try_in_lab(way, &Survivors { members, acknowledged, have_every_write: false }).await;
     }
 
     /// Tries a recovery on copies of the volumes, while the cluster runs on.
@@ -215,6 +214,21 @@ impl Run {
         }
         self.journal.note(format_args!("drill: {way:?} with {zeroed} zeroed blocks"));
         self.try_in_lab(way, &survivors).await;
+    }
+
+    /// Tries a tool on a copy of an intact member whose last writes have reached only the end record of its log.
+    pub(super) async fn drill_with_short_log(self: &Rc<Self>, host: usize) {
+        let mut copy = self.remains_of(host);
+        self.write_some(host).await;
+        self.audit().await;
+        let (later, end_record) = (self.remains_of(host), format!("{}/log.end", self.log_directory()));
+        copy.volume.copy(&later.volume, &end_record, &end_record);
+        copy.state.harm = Harm::Repairable;
+        copy.source.synced = later.source.synced;
+        copy.source.damage.has_hit_segment = true;
+        let way = self.dice.pick(&[Recovery::Export, Recovery::Salvage]);
+        self.journal.note(format_args!("drill: {way:?} with a short log of m{host}"));
+        self.drill_with(way, vec![copy]).await;
     }
 
     async fn try_in_lab(self: &Rc<Self>, way: Recovery, survivors: &Survivors) {

@@ -105,7 +105,7 @@ impl Run {
     }
 
     /// Heals a member onto a new volume, and gives `recover` its old volume beside members that have missed later writes.
-    async fn recover_with_retired_volume(self: &Rc<Self>, voters: &[usize]) {
+    pub(super) async fn recover_with_retired_volume(self: &Rc<Self>, voters: &[usize]) {
         let (healed, laggards) = (voters[0], &voters[1..=(voters.len() - 1) / 2]);
         self.journal.note(format_args!("a recovery with the retired volume of m{healed}"));
         self.crash(healed);

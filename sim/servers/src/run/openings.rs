@@ -36,6 +36,10 @@ impl Run {
                 disturb_leases();
                 self.wipe_quorum(&voters).await;
             }
+            4 | 5 if has_spare => {
+                disturb_leases();
+                self.recover_with_retired_volume(&voters).await;
+            }
             _ => return,
         }
         self.audit().await;

@@ -114,7 +114,7 @@ fn advice(text: &str) -> Option<&'static str> {
         ),
         (
             "code = Unimplemented",
-            "The endpoint lacks this call: it may be a metrics port, a proxy or another program.",
+            "The endpoint lacks this call: it may be a peer port, a metrics port, a proxy or another program.",
         ),
         (
             "no leader",

@@ -4,13 +4,13 @@
 //! local state doubtful, until a quorum has confirmed that the member has caught up. The state of a member that began empty
 //! is doubtful too. [`is_exempt`] lists the requests that need no check.
 //!
-//! The answers about a lease or an alarm cannot wait for that check, so their revision is raised instead. The leader's
-//! answer about a lease's time to live shows its keys and its end, so it counts like a peer's answer.
+//! The answers about a lease or an alarm cannot wait for that check, so their revision is raised instead. Only a leader's
+//! answer that shows a lease's keys or its end waits for the local state.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_core::api::{Request, Response};
+use cairn_core::api::{Request, Response, ResponseBody};
 use cairn_core::error::Error;
 use cairn_core::node::condition::Need;
 
@@ -74,20 +74,20 @@ impl Dispatcher {
         if self.is_current() { Ok(()) } else { self.confirm(timeout).await }
     }
 
-    /// Awaits the node's reply about a lease's time to live, which a follower gets from the leader. The follower then has
-    /// one pause to catch up, so that only the state of a lagging member becomes doubtful.
+    /// Awaits the node's reply about a lease's time to live, which a follower gets from the leader. A reply that shows the
+    /// lease's keys or its end is held back until the follower has caught up. A doubt instead would outlast the quorum.
     pub(super) async fn await_time_to_live(
         &self,
         reply: impl Future<Output = Result<Reply, Error>>,
+        lists_keys: bool,
+        timeout: Option<Duration>,
     ) -> Result<Reply, Error> {
         let leads = || self.local().with_status(|status| status.leader == status.member_id);
         let has_led = leads();
         let reply = reply.await?;
-        if !(has_led && leads()) && self.local().barrier(Some(self.pause())).await.is_err() {
-            self.0.freshness.record_answer();
-            let dispatcher = self.clone();
-            // The doubt must end while a quorum is still there to ask. After a failure, the next local answer asks again.
-            tokio::spawn(async move { dispatcher.await_current(None).await });
+        let has_ended = matches!(reply.response.body, ResponseBody::LeaseTimeToLive { ttl: -1, .. });
+        if (lists_keys || has_ended) && !(has_led && leads()) {
+            self.confirm(timeout).await?;
         }
         Ok(reply)
     }

@@ -142,9 +142,10 @@ impl Dispatcher {
         } else if !is_exempt(&passed.request) {
             self.await_current(submission.timeout).await?;
         }
+        let timeout = submission.timeout;
         let reply = self.local().request_as(passed.caller.clone(), passed.request.clone(), submission);
         match passed.request {
-            Request::LeaseTimeToLive { .. } => self.await_time_to_live(reply).await,
+            Request::LeaseTimeToLive { keys, .. } => self.await_time_to_live(reply, keys, timeout).await,
             _ => reply.await,
         }
     }

@@ -32,7 +32,6 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// With a paused clock, this time passes only when no task can proceed.
 const QUIET: Duration = Duration::from_secs(60);
 const HEADER: Header = Header { cluster_id: 1, member_id: PEER, revision: 3, raft_term: Term::ZERO };
-const TIME_TO_LIVE: Request = Request::LeaseTimeToLive { id: 1, keys: true };
 
 struct Link {
     peer: Arc<PassedCalls>,
@@ -286,7 +285,8 @@ async fn a_report_describes_the_member_itself() {
 async fn an_answer_about_a_lease_or_an_alarm_needs_no_current_state_and_shows_no_old_revision() {
     let (dispatcher, mut sick) = cut_off_behind_its_clients().await;
     let disarm = AlarmRequest { action: AlarmAction::Deactivate, member_id: MemberId::NONE, alarm: None };
-    for request in [Request::LeaseKeepAlive { id: 1 }, TIME_TO_LIVE, Request::Alarm(disarm)] {
+    let time_to_live = Request::LeaseTimeToLive { id: 1, keys: false };
+    for request in [Request::LeaseKeepAlive { id: 1 }, time_to_live, Request::Alarm(disarm)] {
         for own in [HEADER.revision - 1, HEADER.revision + 1] {
             let response = dispatcher.request(request.clone(), None);
             let mut reply = empty_reply();
@@ -298,18 +298,24 @@ async fn an_answer_about_a_lease_or_an_alarm_needs_no_current_state_and_shows_no
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_leaders_time_to_live_makes_only_the_state_of_a_lagging_follower_doubtful() {
-    for (leader, contact, is_current) in
-        [(PEER, Contact::InStep, true), (PEER, Contact::CutOff, false), (SICK, Contact::CutOff, true)]
-    {
-        let (dispatcher, mut node) = cut_off_behind_its_clients().await;
-        node.status.send_modify(|status| status.condition = Default::default());
-        dispatcher.confirm(None).await.unwrap();
+async fn a_follower_shows_the_keys_or_the_end_of_a_lease_only_once_it_has_caught_up() {
+    for (leader, contact, keys, ttl, is_answered) in [
+        (PEER, Contact::InStep, true, 5, true),
+        (PEER, Contact::CutOff, true, 5, false),
+        (PEER, Contact::CutOff, false, -1, false),
+        (PEER, Contact::CutOff, false, 5, true),
+        (SICK, Contact::CutOff, true, -1, true),
+    ] {
+        let (mut node, handle) = Node::new(SICK);
         node.status.send_modify(|status| (status.leader, status.condition.contact) = (leader, contact));
-        let response = dispatcher.request(TIME_TO_LIVE, None);
-        node.next_request().await.1.send(Ok(empty_reply()).into());
-        response.await.unwrap();
-        assert_eq!(dispatcher.is_current(), is_current, "{leader:?} {contact:?}");
+        let dispatcher = Dispatcher::from(handle);
+        let response = dispatcher.request(Request::LeaseTimeToLive { id: 1, keys }, None);
+        let mut reply = empty_reply();
+        reply.response.body = ResponseBody::LeaseTimeToLive { id: 1, ttl, granted_ttl: 5, keys: Vec::new() };
+        node.next_request().await.1.send(Ok(reply).into());
+        assert_eq!(response.await.is_ok(), is_answered, "{leader:?} {contact:?} {keys} {ttl}");
+        // Serializable reads go on without a quorum.
+        assert!(dispatcher.is_current());
     }
 }
 

@@ -133,9 +133,13 @@ fn disarming_an_alarm_without_a_type_shows_no_old_revision() {
         run.machines[sick].volume(|volume| volume.occupied = volume.capacity);
         run.end_faults(|fault| matches!(fault.effect, Effect::CutTo(_)));
         run.demand("a write", 0, async || run.extend_ledger(sick, 1).await).await;
-        let shown = run.ask(leader, Request::Status).await.unwrap().header.revision;
+        let revision = async |host, request| run.ask(host, request).await.unwrap().header.revision;
+        let shown = revision(leader, Request::Status).await;
         let disarm = AlarmRequest { action: AlarmAction::Deactivate, member_id: MemberId::NONE, alarm: None };
-        assert_eq!(run.ask(sick, Request::Alarm(disarm)).await.unwrap().header.revision, shown);
+        let disarmed = revision(sick, Request::Alarm(disarm)).await;
+        // The workloads may write between these calls.
+        let latest = revision(leader, Request::Status).await;
+        assert!((shown..=latest).contains(&disarmed), "revision {disarmed} between {shown} and {latest}");
     });
 }
 

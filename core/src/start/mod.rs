@@ -228,11 +228,20 @@ fn decide_restart(evidence: &Evidence, health: Health) -> Result<Plan, Refusal> 
         // The flag may be left over from a recovery, and must not make a cluster out of a wiped member's empty log.
         let is_overruled = evidence.is_forced && !record.awaits_data();
         if !is_overruled && !is_withdrawn {
-            let may_return = record.lacked.is_some() && !evidence.is_forced && !evidence.is_in_transition;
+            if evidence.is_forced || evidence.is_in_transition {
+                return Err(record.refusal);
+            }
+            // The remedy for a wipe needs an empty directory, so it is never repeated beside a log.
             return match health {
-                Health::Unexamined if may_return => Ok(Plan::Examine),
-                Health::Intact if may_return => Ok(Plan::Return),
-                _ => Err(record.refusal),
+                _ if record.lacked.is_none() && record.refusal == Refusal::Wiped => Err(Refusal::Remains),
+                _ if record.lacked.is_none() => Err(record.refusal),
+                Health::Unexamined => Ok(Plan::Examine),
+                Health::Intact => Ok(Plan::Return),
+                Health::Newer => Err(Refusal::NewerFormat),
+                Health::Mismatched => Err(Refusal::MismatchedFiles),
+                Health::DamagedEntries | Health::LostDatabase | Health::ReadableDatabase => {
+                    Err(Refusal::Remains)
+                }
             };
         }
     }

@@ -28,6 +28,7 @@ pub enum Refusal {
     UnfinishedRestore,
     MissingLog,
     MismatchedFiles,
+    Remains,
     NewerFormat,
     ForcedWithoutDatabase,
     InTransition,
@@ -38,7 +39,7 @@ pub enum Refusal {
 
 impl Refusal {
     /// All refusals.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Wiped,
         Self::Removed,
         Self::SecondCluster,
@@ -48,6 +49,7 @@ impl Refusal {
         Self::UnfinishedRestore,
         Self::MissingLog,
         Self::MismatchedFiles,
+        Self::Remains,
         Self::NewerFormat,
         Self::ForcedWithoutDatabase,
         Self::InTransition,
@@ -70,6 +72,7 @@ impl Refusal {
             | Self::UnfinishedRestore
             | Self::MissingLog
             | Self::MismatchedFiles
+            | Self::Remains
             | Self::NewerFormat
             | Self::ForcedWithoutDatabase
             | Self::InTransition
@@ -91,6 +94,7 @@ impl Refusal {
             Self::UnfinishedRestore => "has not finished",
             Self::MissingLog => "there is no log in",
             Self::MismatchedFiles => "they do not belong together",
+            Self::Remains => "cannot heal itself",
             Self::NewerFormat => "a later release has written it",
             Self::ForcedWithoutDatabase => "--force-new-cluster needs an intact database",
             Self::InTransition => "before \"cairnctl convert finish\"",
@@ -141,6 +145,10 @@ impl Refusal {
             Self::MismatchedFiles => {
                 "Mount this member's own volumes, and check --data-dir and --wal-dir. If one of those volumes is lost, move the \
                  remaining files away, and let the other members heal this one"
+            }
+            Self::Remains => {
+                "Mount the current data directory if it still exists. Otherwise move the remaining files away, and let the other \
+                 members heal this one: start it with --initial-cluster-state=existing and all members in --initial-cluster"
             }
             Self::NewerFormat => "Start that release, or a later one",
             Self::ForcedWithoutDatabase => {
@@ -203,6 +211,7 @@ impl From<Refused> for Fatal {
             | Refusal::SecondCluster
             | Refusal::RolledBack
             | Refusal::RestoredAlone
+            | Refusal::Remains
             | Refusal::ForcedWithoutDatabase
             | Refusal::InTransition => FatalKind::Corrupt,
             _ => FatalKind::Other,

@@ -115,11 +115,25 @@ fn justified_plans(evidence: &Evidence) -> Vec<Plan> {
     conditions.into_iter().filter(|(_, holds)| *holds).map(|(plan, _)| plan).collect()
 }
 
+fn with_intact_files(files: Files) -> Files {
+    match files {
+        Files::Log { directory, .. } => Files::Log { directory, health: Health::Intact },
+        _ => files,
+    }
+}
+
 /// Returns whether the evidence shows what a refusal claims.
 fn is_true(refusal: Refusal, evidence: &Evidence) -> bool {
     let Evidence { files, record, peers, registry, is_forced, is_in_transition, .. } = *evidence;
     let has = |wanted| matches!(files, Files::Log { health, .. } if health == wanted);
-    let is_stored = record.is_some_and(|record| record.refusal == refusal);
+    let may_return = decide(&Evidence { files: with_intact_files(files), ..*evidence }) == Ok(Plan::Return);
+    let is_wiped_beside_log =
+        evidence.standing_record().is_some_and(|record| record.refusal == Refusal::Wiped)
+            && !is_forced
+            && !is_in_transition;
+    // If its files keep a member from healing, the refusal must say so.
+    let is_stored =
+        record.is_some_and(|record| record.refusal == refusal) && !may_return && !is_wiped_beside_log;
     match refusal {
         Refusal::Wiped => is_stored || matches!(peers, Peers::KnowRun(_)),
         Refusal::Removed => is_stored || matches!(peers, Peers::Removed(_)),
@@ -130,6 +144,10 @@ fn is_true(refusal: Refusal, evidence: &Evidence) -> bool {
         Refusal::UnfinishedRestore => files == Files::Unfinished,
         Refusal::MissingLog => matches!(files, Files::Database { .. } | Files::EndRecord),
         Refusal::MismatchedFiles => has(Health::Mismatched),
+        Refusal::Remains => {
+            let damaged = [Health::DamagedEntries, Health::LostDatabase, Health::ReadableDatabase];
+            may_return && damaged.into_iter().any(has) || !may_return && is_wiped_beside_log
+        }
         Refusal::NewerFormat => has(Health::Newer),
         Refusal::ForcedWithoutDatabase => {
             let lacks_data = matches!(files, Files::UnusedDatabase | Files::Database { is_intact: false });

@@ -32,6 +32,7 @@ pub mod hash;
 pub mod import;
 mod lock;
 mod member_files;
+mod meta_rows;
 pub mod miniature;
 mod new_member;
 pub mod open_reads;

@@ -226,7 +226,9 @@ fn check_retired(
     log: &Recovered,
 ) -> Result<(), Fatal> {
     let applied = check_continuity(backend.clone(), &Recovered::default())?;
-    let is_beside_empty_log = log.awaits_first_snapshot() && log.promised != Some(applied);
+    let is_ahead_of_blank_log = log.last().term <= BOOTSTRAP_TERM && applied.term > BOOTSTRAP_TERM;
+    let is_beside_empty_log =
+        (log.awaits_first_snapshot() || is_ahead_of_blank_log) && log.promised != Some(applied);
     if applied.index >= log.log_start.index && !is_beside_empty_log {
         return Ok(());
     }
@@ -235,7 +237,7 @@ fn check_retired(
         return Ok(());
     }
     let text = format!(
-        "the database {} is from before the member has healed itself with the log in {}: they do not belong together",
+        "the database {} is from before the member began to heal itself with the log in {}: they do not belong together",
         dir.backend().display(),
         dir.wal().display()
     );

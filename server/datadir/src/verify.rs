@@ -55,7 +55,7 @@ pub fn verify(dir: &DataDir) -> Result<VerifySummary, Fatal> {
     require_log_directory(dir)?;
     let findings = Findings::collect(dir, false)?;
     if findings.decide()? != Plan::Examine {
-        return Err(Fatal::other(format!("no member has run in {}", dir.root().display())));
+        return Err(Fatal::other(format!("{} holds no data of a member", dir.root().display())));
     }
     let Rehearsal { ids, log, backend, outcome, harmless } = rehearse(&findings, false)?;
     if let Outcome::Repairs(damage) | Outcome::ServesReads(damage) | Outcome::ServesNothing(damage) = outcome

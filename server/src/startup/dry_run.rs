@@ -168,7 +168,7 @@ async fn check_new_member(
     findings: &Findings,
     dialer: &Dialer,
 ) -> Result<(), Fatal> {
-    report.add(Verdict::Warning, "the data directory has no data, so the start creates a new member");
+    report.add(Verdict::Warning, "the data directory has no data, so the member starts empty");
     let discovery = &config.discovery;
     if !discovery.url.is_empty() || discovery.registry.is_some() || !discovery.srv.is_empty() {
         report.add(Verdict::Unchecked, "the discovery of the other members");

@@ -30,6 +30,7 @@ const _: fn(Refusal) -> fn() = |refusal| match refusal {
         a_member_with_unusable_files_is_mounted_again_or_replaced
     }
     Refusal::RolledBack | Refusal::MismatchedFiles => a_rolled_back_founder_stops_although_it_leads,
+    Refusal::Remains => a_waiting_member_keeps_a_database_that_may_hold_data,
 };
 
 #[test]
@@ -275,6 +276,32 @@ fn a_rolled_back_founder_stops_although_it_leads() {
     fs::rename(image, &cluster.members[0].data_dir).unwrap();
     expect_refusal(&mut cluster.members[0], &[], Refusal::RolledBack);
     replace(&mut cluster, 0);
+    expect_health(&mut cluster);
+}
+
+#[test]
+fn a_waiting_member_keeps_a_database_that_may_hold_data() {
+    let mut cluster = with_data(3);
+    let [_, peer, member] = &mut cluster.members[..] else { panic!("there are three members") };
+    peer.kill();
+    member.terminate().unwrap();
+    let database = data_dir(member).backend();
+    let intact = fs::read(&database).unwrap();
+    let mut damaged = intact.clone();
+    damaged[..8192].fill(0);
+    wipe(member);
+    member.existing = true;
+    expect_waiting(member, &[]);
+    member.kill();
+    for (bytes, refusal) in [(intact, Refusal::MismatchedFiles), (damaged, Refusal::Remains)] {
+        fs::write(&database, &bytes).unwrap();
+        expect_refusal(member, &[], refusal);
+        assert!(fs::read(&database).unwrap()[8192..] == bytes[8192..], "{refusal:?} changes the data");
+    }
+
+    move_aside(&member.data_dir);
+    peer.start().unwrap();
+    member.start().unwrap();
     expect_health(&mut cluster);
 }
 

@@ -19,7 +19,6 @@ mod apply;
 mod compare;
 mod keys;
 mod log;
-mod meta;
 mod plan;
 mod replay;
 mod shift;
@@ -46,11 +45,11 @@ use cairn_core::types::{Index, Revision};
 
 use self::apply::{Checks, Damage, LOST_LEASE_TTL, Position, apply_entries, lost_ttl};
 use self::log::Log;
-use self::meta::MetaRows;
 use crate::backend_file::{self, BackendFile};
 use crate::data_dir::DataDir;
 use crate::export;
 use crate::import::Progress;
+use crate::meta_rows::{MetaRows, table_rows};
 use crate::read_only::{adds_member, foreign_log, open_read_only, refuse_etcd};
 use crate::restore::{RestoreOptions, RestoreSummary, restore_from};
 
@@ -96,15 +95,6 @@ pub fn salvage(
     };
     let restored = restore_from(options, open, progress)?;
     Ok(SalvageSummary { restored, findings: salvage.findings })
-}
-
-/// Returns whether any block of the database has keys, or a stray leaf has a revision. The whole file is read.
-///
-/// # Errors
-/// The file cannot be opened.
-pub fn has_traces_of_writes(dir: &DataDir) -> Result<bool, Fatal> {
-    let remains = Remains::open(BackendFile::read_only(&dir.backend())?);
-    Ok(MetaRows::newest_stray(&remains).is_some() || meta::has_other_keys(&remains)?)
 }
 
 /// Returns whether a start may open the database for writing, without costing a later salvage any data.
@@ -310,7 +300,7 @@ impl Salvage {
     }
 
     fn rows(&self, table: Table) -> Result<Rows, Fatal> {
-        meta::table_rows(&self.remains, table)
+        table_rows(&self.remains, table)
     }
 
     /// Reports the unreadable parts of the last commit, and returns whether there are any.

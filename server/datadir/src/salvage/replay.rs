@@ -24,7 +24,7 @@ use cairn_core::wal::{LogEntry, LogStart};
 
 use super::apply::{Damage, apply_entries};
 use super::log::Log;
-use super::meta::{MetaRows, table_rows};
+use crate::meta_rows::{MetaRows, table_rows};
 
 /// Returns the state after the log, or `None` if the log alone does not determine it.
 pub(super) fn from_start(

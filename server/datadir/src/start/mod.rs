@@ -109,7 +109,9 @@ impl Findings {
     }
 
     fn describe(&self, refusal: Refusal) -> String {
-        if decide(&Evidence { record: None, ..self.evidence }) != Err(refusal) {
+        if refusal.stored_name().is_some()
+            && decide(&Evidence { record: None, ..self.evidence }) != Err(refusal)
+        {
             return format!("an earlier start was refused: {}", self.stored_detail);
         }
         let Self { dir, detail, .. } = self;
@@ -123,6 +125,16 @@ impl Findings {
             ),
             Refusal::MissingLog => {
                 format!("there is no log in {log}, but {database} holds a member's data ({detail})")
+            }
+            Refusal::Remains => {
+                let obstacle = match self.evidence.files {
+                    Files::Log { health: Health::Unexamined, .. } => {
+                        format!("the log in {log} and {database}")
+                    }
+                    Files::Log { health: Health::DamagedEntries, .. } => format!("the damaged log in {log}"),
+                    _ => format!("the unusable database {database}"),
+                };
+                format!("{}; the member {} beside {obstacle}", self.stored_detail, refusal.symptom())
             }
             Refusal::ForcedWithoutDatabase => {
                 format!(

@@ -9,35 +9,19 @@
 //! That entry is flushed within a second, and raises the applied index above its initial value. Until then, the
 //! WAL's end record shows that segments have existed.
 
-use std::fs;
-use std::io::ErrorKind;
-use std::ops::Bound;
-
-use cairn_core::backend::{Backend, Table};
 use cairn_core::error::Fatal;
-use cairn_core::mvcc::Store;
-use cairn_core::node::applied_position;
 use cairn_core::start::Files;
-use cairn_core::types::Index;
 use cairn_core::wal::END_FILE;
 
 use crate::data_dir::DataDir;
 use crate::read_only::open_read_only;
-use crate::salvage::has_traces_of_writes;
-
-/// The size of a database without any commit.
-const HEADS_BYTES: u64 = 8 << 10;
+use crate::unused::database_use;
 
 /// Returns what the directory holds, and describes it.
 pub(super) fn inspect(dir: &DataDir, is_forced: bool) -> Result<(Files, String), Fatal> {
     let path = dir.backend();
-    let len = match fs::metadata(&path) {
-        Ok(file) => Some(file.len()),
-        Err(error) if error.kind() == ErrorKind::NotFound => None,
-        Err(error) => return Err(Fatal::io(path.display(), &error)),
-    };
-    let has_commit = len.is_some_and(|len| len > HEADS_BYTES);
-    let used = if has_commit { describe_use(dir).unwrap_or_else(|error| Some(error.message)) } else { None };
+    let exists = path.try_exists().map_err(|error| Fatal::io(path.display(), &error))?;
+    let used = database_use(dir);
     let has_record = dir.wal().join(END_FILE).metadata().is_ok_and(|file| file.len() > 0);
     Ok(match used {
         Some(_) if is_forced => match verify(dir) {
@@ -46,7 +30,7 @@ pub(super) fn inspect(dir: &DataDir, is_forced: bool) -> Result<(Files, String),
         },
         Some(used) => (Files::Database { is_intact: false }, used),
         None if has_record => (Files::EndRecord, String::new()),
-        None if len.is_some() => (
+        None if exists => (
             Files::UnusedDatabase,
             format!("it has no readable data, and there is no log in {}", dir.wal().display()),
         ),
@@ -63,36 +47,19 @@ fn verify(dir: &DataDir) -> Result<(), Fatal> {
     }
 }
 
-/// Describes the evidence that a member has run on the database.
-fn describe_use(dir: &DataDir) -> Result<Option<String>, Fatal> {
-    let backend = open_read_only(dir)?;
-    let rows = backend.view()?;
-    let mut members = 0;
-    for row in rows.range(Table::Members, Bound::Unbounded, Bound::Unbounded)? {
-        row?;
-        members += 1;
-    }
-    let view = Store::open(backend)?.view();
-    let (applied, revision) = (applied_position(&view)?.index, view.revision());
-    if applied > Index(members) || revision > 1 {
-        return Ok(Some(format!("revision {revision}, applied index {applied}")));
-    }
-    // A lost head alone is no evidence, because a power loss can tear a head of the first commit.
-    Ok(has_traces_of_writes(dir)?.then(|| "in a commit whose head is lost".to_owned()))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::sync::Arc;
 
     use cairn_core::api::PutRequest;
-    use cairn_core::backend::Batch;
     use cairn_core::backend::tree::TreeBackend;
+    use cairn_core::backend::{Backend as _, Batch};
     use cairn_core::caller::Caller;
     use cairn_core::command::{Command, CommandId, Op};
     use cairn_core::node::{apply_offline, bootstrap_batch};
     use cairn_core::testing::membership;
-    use cairn_core::types::Term;
+    use cairn_core::types::{Index, Term};
     use cairn_core::wal::{EntryKind, LogEntry, Metadata};
 
     use super::*;

@@ -278,6 +278,40 @@ fn a_new_member_joins_the_intact_peer_and_not_the_wiped_one() {
 }
 
 #[test]
+fn a_wiped_member_heals_although_its_empty_database_is_damaged() {
+    const DATABASE: &str = "/data/member/snap/db";
+    // With `new`, the silent peers leave the member without proof of the wipe until after the damage.
+    for (state, bytes) in [("existing", None), ("existing", Some(2048)), ("new", None), ("new", Some(8192))] {
+        simulate(1, async move |hosts: [Host; 3]| {
+            let servers = [0, 1, 2].map(|index| hosts[index].serve(&flags(index, 3, "new")));
+            hosts[2].put().await;
+            hosts[0].put().await;
+            let first_down = usize::from(state == "existing");
+            servers[first_down..].iter().for_each(Process::kill);
+            hosts[2].machine.volume(|volume| volume.remove("/data"));
+            let waiting = hosts[2].serve(&flags(2, 3, state));
+            assert!(hosts[2].has_key().await.is_err() && waiting.is_running());
+            waiting.kill();
+            hosts[2].machine.volume(|volume| {
+                assert!(volume.files("/data").iter().any(|path| path == DATABASE));
+                volume.remove(DATABASE);
+                bytes.inspect(|bytes| volume.write(DATABASE, &vec![0; *bytes]));
+            });
+            (first_down..2).for_each(|index| drop(hosts[index].serve(&flags(index, 3, "new"))));
+            hosts[0].put().await;
+            if state == "new" {
+                let (_, log) = hosts[2].machine.spawn(hosts[2].server(&flags(2, 3, "existing")));
+                let refused =
+                    timeout(Duration::from_secs(20), Finished::collect(log)).await.expect("m2 exits");
+                assert!(refused.text.contains("=existing heals this member"), "{}", refused.text);
+            }
+            hosts[2].serve(&flags(2, 3, "existing"));
+            assert_eq!(hosts[2].has_key().await, Ok(true), "{state}, {bytes:?} bytes");
+        });
+    }
+}
+
+#[test]
 fn a_removed_member_does_not_take_its_old_id_from_an_outdated_peer() {
     simulate(1, async |hosts: [Host; 5]| {
         let servers = [0, 1, 2, 3, 4].map(|index| hosts[index].serve(&flags(index, 5, "new")));

@@ -12,19 +12,22 @@ use cairn_core::node::applied_position;
 use cairn_core::types::Revision;
 use cairn_core::wal::LogStart;
 
+use crate::backend_file::BackendFile;
+use crate::data_dir::DataDir;
+
 /// The table [`Table::Meta`], which is a single leaf.
-pub(super) struct MetaRows {
-    pub(super) rows: Vec<(Bytes, Bytes)>,
-    pub(super) applied: LogStart,
-    pub(super) revision: i64,
-    pub(super) compacted: i64,
+pub(crate) struct MetaRows {
+    pub(crate) rows: Vec<(Bytes, Bytes)>,
+    pub(crate) applied: LogStart,
+    pub(crate) revision: i64,
+    pub(crate) compacted: i64,
     /// Whether the rows are from a stray leaf, which may belong to another commit than the other tables.
-    pub(super) is_stray: bool,
+    pub(crate) is_stray: bool,
 }
 
 impl MetaRows {
     /// Returns the commit's rows. If they are lost, returns the newest stray that is not ahead of the commit's keys.
-    pub(super) fn find(remains: &Remains) -> Result<Option<Self>, Fatal> {
+    pub(crate) fn find(remains: &Remains) -> Result<Option<Self>, Fatal> {
         if let (rows, true) = table_rows(remains, Table::Meta)? {
             return Self::decode(rows, false).map(Some);
         }
@@ -44,7 +47,7 @@ impl MetaRows {
     }
 
     /// Returns the stray leaf of the table that has applied the most entries.
-    pub(super) fn newest_stray(remains: &Remains) -> Option<Self> {
+    pub(crate) fn newest_stray(remains: &Remains) -> Option<Self> {
         Self::newest_where(remains, |_, meta| meta.has_revision())
     }
 
@@ -74,8 +77,14 @@ impl MetaRows {
     }
 }
 
+/// Returns whether any block of the database has keys, or a stray leaf has a revision. The whole file is read.
+pub(crate) fn has_traces_of_writes(dir: &DataDir) -> Result<bool, Fatal> {
+    let remains = Remains::open(BackendFile::read_only(&dir.backend())?);
+    Ok(MetaRows::newest_stray(&remains).is_some() || has_other_keys(&remains)?)
+}
+
 /// Returns whether the index or a stray leaf shows that the database has had keys.
-pub(super) fn has_other_keys(remains: &Remains) -> Result<bool, Fatal> {
+fn has_other_keys(remains: &Remains) -> Result<bool, Fatal> {
     let has_keys = |stray| {
         let rows = remains.stray_rows(stray);
         is_index_leaf(&rows) || rows.iter().all(|(key, _)| Revision::from_bytes(key).is_some())
@@ -84,7 +93,7 @@ pub(super) fn has_other_keys(remains: &Remains) -> Result<bool, Fatal> {
 }
 
 /// Returns a table's readable rows, and whether they are all of its rows.
-pub(super) fn table_rows(remains: &Remains, table: Table) -> Result<(Vec<(Bytes, Bytes)>, bool), Fatal> {
+pub(crate) fn table_rows(remains: &Remains, table: Table) -> Result<(Vec<(Bytes, Bytes)>, bool), Fatal> {
     let mut rows = Vec::new();
     let gaps = remains.rows(table, &mut |key, value| {
         rows.push((key, value));

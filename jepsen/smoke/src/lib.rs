@@ -5,4 +5,6 @@
 //! that the workspace's tests add to the product's dependencies, so `cargo build`, `cargo test` and `cargo test --workspace`
 //! share one build. The test `architecture` names a feature that is missing here.
 
-use {fuser as _, log as _, nix as _, tokio as _, tracing_subscriber as _, tungstenite as _};
+use {
+    async_stream as _, fuser as _, log as _, nix as _, tokio as _, tracing_subscriber as _, tungstenite as _,
+};

@@ -300,7 +300,7 @@ fn versions_and_lints_are_set_by_the_workspace() {
 fn the_tests_reuse_the_dependencies_of_a_plain_build() {
     let crates = |selection: &[&str]| -> BTreeSet<String> {
         let mut cargo = programs::command(env!("CARGO"));
-        cargo.args(["tree", "--locked", "--prefix=none", "--format={p} {f}", "--edges=normal,no-proc-macro"]);
+        cargo.args(["tree", "--locked", "--prefix=none", "--format={p} {f}", "--edges=normal"]);
         let tree =
             programs::output(cargo.args(selection).current_dir(root())).expect("cargo lists the crates");
         tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()

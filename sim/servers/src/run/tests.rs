@@ -134,12 +134,18 @@ fn disarming_an_alarm_without_a_type_shows_no_old_revision() {
         run.end_faults(|fault| matches!(fault.effect, Effect::CutTo(_)));
         run.demand("a write", 0, async || run.extend_ledger(sick, 1).await).await;
         let revision = async |host, request| run.ask(host, request).await.unwrap().header.revision;
-        let shown = revision(leader, Request::Status).await;
         let disarm = AlarmRequest { action: AlarmAction::Deactivate, member_id: MemberId::NONE, alarm: None };
-        let disarmed = revision(sick, Request::Alarm(disarm)).await;
-        // The workloads may write between these calls.
-        let latest = revision(leader, Request::Status).await;
-        assert!((shown..=latest).contains(&disarmed), "revision {disarmed} between {shown} and {latest}");
+        // The workloads keep writing, and only a round without a write has one right revision.
+        for _ in 0..20 {
+            let shown = revision(leader, Request::Status).await;
+            let disarmed = revision(sick, Request::Alarm(disarm.clone())).await;
+            let latest = revision(leader, Request::Status).await;
+            if latest == shown {
+                return assert_eq!(disarmed, shown);
+            }
+            assert!((shown..=latest).contains(&disarmed), "revision {disarmed} between {shown} and {latest}");
+        }
+        panic!("a write has interrupted every round");
     });
 }
 
